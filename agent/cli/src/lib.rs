@@ -38,6 +38,7 @@ pub mod record;
 pub mod renewal;
 mod resume;
 pub mod runtime;
+pub mod secret;
 pub mod shards;
 pub mod spread;
 pub mod starting;

@@ -171,10 +171,10 @@ pub struct Config {
     /// Local services that this agent health-checks and announces to the cluster.
     pub service: Vec<CheckedService>,
     /// The address of the HTTP endpoint for metrics and health. Disabled by default.
-    #[serde(deserialize_with = "addresses::deserialize_optional_socket")]
+    #[serde(deserialize_with = "api::deserialize_address")]
     pub http: Option<SocketAddr>,
     /// The address of the DNS endpoint for service lookups. Disabled by default.
-    #[serde(deserialize_with = "addresses::deserialize_optional_socket")]
+    #[serde(deserialize_with = "api::deserialize_address")]
     pub dns: Option<SocketAddr>,
     /// A domain that `dns` serves in addition to `quorate`, such as `consul`.
     pub dns_domain: Option<String>,

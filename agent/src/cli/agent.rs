@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The settings that a running agent can change.
-const RELOADED_KEYS: [&str; 3] = ["handler", "log", "service"];
+const RELOADED_KEYS: [&str; 4] = ["handler", "log", "service", "tags"];
 
 /// Arguments of `quorate agent`. Other settings are only available in the configuration file.
 #[derive(Clone, Debug, Args)]
@@ -97,11 +97,13 @@ pub(crate) struct AgentArgs {
         value_parser = unquoted(str::parse::<CheckedService>)
     )]
     service: Vec<CheckedService>,
-    /// The TCP address at which to serve metrics and health over HTTP, such as 127.0.0.1:7380 [default: none]
-    #[arg(long, env = "QUORATE_HTTP", value_name = "ADDR", value_parser = unquoted(addresses::socket))]
+    /// The TCP address at which to serve metrics and health over HTTP. A port alone, such as 7380, means loopback
+    /// [default: none]
+    #[arg(long, env = "QUORATE_HTTP", value_name = "ADDR", value_parser = unquoted(api::address))]
     http: Option<SocketAddr>,
-    /// The address at which to answer DNS queries for services, such as 127.0.0.1:7353 [default: none]
-    #[arg(long, env = "QUORATE_DNS", value_name = "ADDR", value_parser = unquoted(addresses::socket))]
+    /// The address at which to answer DNS queries for services. A port alone, such as 7353, means loopback
+    /// [default: none]
+    #[arg(long, env = "QUORATE_DNS", value_name = "ADDR", value_parser = unquoted(api::address))]
     dns: Option<SocketAddr>,
     /// A domain that --dns serves in addition to quorate, such as consul [default: none]
     #[arg(long, env = "QUORATE_DNS_DOMAIN", value_name = "DOMAIN", value_parser = unquoted(StringValueParser::new()))]
@@ -247,7 +249,8 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         let _ = level.set("warn");
     }
     args.environment.near_misses.iter().chain(&warnings).for_each(|warning| tracing::warn!("{warning}"));
-    let token = Arc::new(TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE)));
+    let token = TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE));
+    let token = Arc::new(token.with_consul_file(config.consul_token_file.clone()));
     if config.cert_ttl.is_some() && !config.init && (config.expect == 0 || !token.is_given()) {
         tracing::warn!("--cert-ttl has no effect without --init, or a cluster token and --expect");
     }
@@ -264,7 +267,7 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     let reload_args = (global.clone(), args.clone());
     let applied = RefCell::new(initial.clone());
     let process = ProcessState::new(&config, &token);
-    let (handlers, services) = (process.handlers.clone(), process.services.clone());
+    let (handlers, services, tags) = (process.handlers.clone(), process.services.clone(), process.tags.clone());
     let reload = move || {
         let (config, warnings) = resolve(&reload_args.0, &reload_args.1).map_err(|e| e.to_string())?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -285,6 +288,7 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         };
         handlers.set(config.handler.clone());
         services.set(config.service.clone());
+        tags.set(Vec::from_iter(config.tags.clone()));
         applied.replace(config);
         let [changed, needs_restart] = [changed, needs_restart].map(|keys| keys.into_iter().map(Into::into).collect());
         Ok((message, ReloadReport { changed, needs_restart, warnings, errors: Vec::new() }))
@@ -357,12 +361,11 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.light = args.light.unwrap_or(config.light);
     config.dev = args.dev.unwrap_or(config.dev);
     config.certs = global.certs.clone().or(config.certs);
-    if !args.event_handler.is_empty() {
-        config.handler = args.event_handler;
-    }
-    if !args.service.is_empty() {
-        config.service = args.service;
-    }
+    // A handler that the file has too must not run twice.
+    config.handler.retain(|handler| !args.event_handler.contains(handler));
+    config.handler.extend(args.event_handler);
+    config.service.retain(|service| args.service.iter().all(|given| given.name != service.name));
+    config.service.extend(args.service);
     config.http = args.http.or(config.http);
     config.dns = args.dns.or(config.dns);
     config.dns_domain = args.dns_domain.or(config.dns_domain);
@@ -379,9 +382,7 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.consul_token_file = args.consul_token_file.or(config.consul_token_file);
     config.feature_level_max = args.feature_level_max.or(config.feature_level_max);
     config.shard_replicas_max = args.shard_replicas_max.unwrap_or(config.shard_replicas_max);
-    if !args.tag.is_empty() {
-        config.tags = args.tag.into_iter().flat_map(|list| list.0).collect();
-    }
+    config.tags.extend(args.tag.into_iter().flat_map(|list| list.0));
     let logs = [global.log.clone(), Some(config.log), Some(Config::default().log)];
     config.log = logs.into_iter().flatten().find(|log| logging::is_given(&log.as_str())).unwrap_or_default();
     config.log_format = match args.log_format {

@@ -5,6 +5,7 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
 use quorate_certs::{ApiToken, KeyHash, Role};
+use quorate_cli::secret::protect_stdout;
 use quorate_client::client::Client;
 use quorate_gateway::gateway::backend::{Backend, Probe, Refusal};
 use quorate_gateway::gateway::caller::Caller;
@@ -98,6 +99,7 @@ pub(crate) async fn run(global: &Global, args: &ConsoleArgs, ui: &Ui) -> Result<
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
     let listener = Listener::bind(addr, CONNECTIONS_MAX)
         .map_err(|error| CliError::system(&format!("cannot listen on {addr}"), &error, "choose another --port"))?;
+    protect_stdout()?;
     let token = ApiToken::generate().map_err(|error| CliError::from_parts(Exit::Error, error.what_and_next()))?;
     let url = format!("http://{}/console#token={}", listener.local_addr(), token.reveal());
     let name = client.identity().map(|identity| identity.principal().name().to_string()).unwrap_or_default();

@@ -166,6 +166,8 @@ pub enum Input {
     /// The time that a round trip loses because this agent waits for the CPU. Zero ends the overload.
     #[doc(hidden)]
     Overload { delay: std::time::Duration },
+    /// A reload has replaced the tags of the flags and the configuration file.
+    ConfiguredTags(std::collections::BTreeMap<String, String>),
     /// An address of this agent or of a connection may have changed.
     Address(super::address_io::AddressInput),
     /// The instances of this agent that have changed, with their details. The first such input has all of them.

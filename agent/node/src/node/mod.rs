@@ -266,6 +266,7 @@ impl Node {
                     self.broadcast.addresses_changed();
                 }
             }
+            Input::ConfiguredTags(tags) => self.operations.configure_tags(host, cx, now, tags),
             Input::Registered { sequence, changed } => self.broadcast.register(host, cx, sequence, changed),
             Input::Request(LogRef::Main, request) => self.request(now, request),
             Input::Request(LogRef::Shard(seed), request) => self.shard_request(now, seed, request),

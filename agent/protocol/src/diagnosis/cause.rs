@@ -223,6 +223,8 @@ causes! {
     FileDeleted = 192, Warning, "a file in the data directory was deleted";
     /// The cluster accepts a cluster token that none of its agents can prove to a joining machine.
     TokenNotHeld = 193, Warning, "no agent has a cluster token";
+    /// All users of an agent's machine can read its token file.
+    TokenFileExposed = 194, Warning, "other users can read a token file";
     /// A bounded table, or a team's share of it, is four fifths full or more.
     TableNearlyFull = 155, Warning, "a table is nearly full";
     /// An API token expires soon, and its owner has no later one.

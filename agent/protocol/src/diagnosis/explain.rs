@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn nearest_finds_cause_by_closest_number_or_title_word() {
         assert_eq!(nearest("E0144"), Some(Cause::ProcessStalled));
-        assert_eq!(nearest("E9999"), Some(Cause::TokenNotHeld));
+        assert_eq!(nearest("E9999"), Some(Cause::TokenFileExposed));
         assert_eq!(nearest("Quorum"), Some(Cause::QuorumDown));
         assert_eq!((nearest(""), nearest("x"), nearest("nonsense")), (None, None, None));
     }

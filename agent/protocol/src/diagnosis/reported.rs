@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The causes that are notices. A notice concerns a program that uses a log, so it makes no agent unhealthy.
-pub const NOTICES: [Cause; 11] = [
+pub const NOTICES: [Cause; 12] = [
     Cause::ConsumerLostRecords,
     Cause::PinBlocksRetention,
     Cause::ReplicaDiverged,
@@ -20,9 +20,10 @@ pub const NOTICES: [Cause; 11] = [
     Cause::ClientLockedOut,
     Cause::ReloadRefused,
     Cause::LimitCountsExpanded,
+    Cause::TokenFileExposed,
 ];
 /// The notices that an agent reports only about itself, both in its diagnostics and in its list of topics.
-pub const AGENT_NOTICES: [Cause; 2] = [Cause::ReloadRefused, Cause::LimitCountsExpanded];
+pub const AGENT_NOTICES: [Cause; 3] = [Cause::ReloadRefused, Cause::LimitCountsExpanded, Cause::TokenFileExposed];
 /// How long the owner of a pin that blocks retention is given to move it. A replica starts a snapshot within about four
 /// seconds.
 pub const PIN_GRACE: Duration = Duration::from_secs(6);
@@ -121,6 +122,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::ReloadRefused => finding
             .next(format!("correct the file on {about} before it restarts: `quorate agent --check` with the agent's flags and environment validates it"))
             .next("then send SIGHUP again"),
+        Cause::TokenFileExposed => finding.next(format!("make the file on {about} private: `chmod o-rwx FILE`")),
         Cause::LimitCountsExpanded => finding
             .next("raise retention.bytes by the ratio of compression, or limit the topic by retention.ms instead")
             .next("or, if the limit is meant for the expanded size: set compression.type=none in the producers"),

@@ -98,16 +98,6 @@ pub(super) fn deserialize_socket<'de, D: Deserializer<'de>>(deserializer: D) -> 
     socket(&String::deserialize(deserializer)?).map_err(de::Error::custom)
 }
 
-/// Deserializes an optional listen address. An empty string yields `None`.
-pub(super) fn deserialize_optional_socket<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<SocketAddr>, D::Error> {
-    match Option::<String>::deserialize(deserializer)? {
-        Some(text) if !text.trim().is_empty() => socket(&text).map(Some).map_err(de::Error::custom),
-        _ => Ok(None),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

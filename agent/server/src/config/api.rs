@@ -7,7 +7,7 @@ use quorate_protocol::services::consul_names::DATACENTER_DEFAULT;
 use serde::{Deserialize, Deserializer, de};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Parses the address of the API. Unlike for other ports, `7381` and `localhost:7381` mean loopback.
+/// Parses the address of a port for clients. Unlike in `--bind`, `7381` and `localhost:7381` mean loopback.
 pub fn address(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     match text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
@@ -61,7 +61,7 @@ pub fn origin(text: &str) -> Result<String, String> {
     })
 }
 
-/// Deserializes the address of the API from a port or a string. An empty string yields `None`.
+/// Deserializes the address of a port for clients from a port or a string. An empty string yields `None`.
 pub(super) fn deserialize_address<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "the address is a port or a string, such as 7381 or \"10.0.0.1:7381\"")]

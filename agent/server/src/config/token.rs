@@ -26,6 +26,8 @@ const CLUSTER_TOKENS_MAX: usize = 16;
 /// them to the agents that join later.
 pub struct TokenSource {
     file: Option<PathBuf>,
+    /// The file with the API token of the Consul port, which is only checked for its permissions here.
+    consul_file: Option<PathBuf>,
     variable: Option<OsString>,
     /// The token, once it was read. The file may be a pipe, which cannot be read again.
     token: OnceLock<JoinToken>,
@@ -42,7 +44,18 @@ impl TokenSource {
     /// `file` takes precedence over `variable`, the value of [`TOKEN_VARIABLE`]. An empty value counts as unset.
     pub fn new(file: Option<PathBuf>, variable: Option<OsString>) -> Self {
         let variable = variable.filter(|value| !unquoted(&value.to_string_lossy()).trim().is_empty());
-        Self { file, variable, token: OnceLock::new(), cluster_tokens: Mutex::default() }
+        Self { file, consul_file: None, variable, token: OnceLock::new(), cluster_tokens: Mutex::default() }
+    }
+
+    /// Also reports on the permissions of the Consul port's token file.
+    #[must_use]
+    pub fn with_consul_file(self, consul_file: Option<PathBuf>) -> Self {
+        Self { consul_file, ..self }
+    }
+
+    /// Returns the token files that all users of this machine can read.
+    pub(crate) fn exposed_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.file.iter().chain(&self.consul_file).filter(|file| is_readable_by_all(file))
     }
 
     /// Returns whether a token or a file was given.
@@ -138,6 +151,19 @@ impl TokenSource {
         self.token.get_or_init(|| token);
         Ok(())
     }
+}
+
+#[cfg(unix)]
+fn is_readable_by_all(file: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
+    let Ok(file) = file.canonicalize() else { return false };
+    file.is_file() && allows(&file, 0o004) && file.ancestors().skip(1).all(|directory| allows(directory, 0o001))
+}
+
+#[cfg(not(unix))]
+fn is_readable_by_all(_: &Path) -> bool {
+    false
 }
 
 /// Splits `text` at whitespace and at the punctuation of lists and assignments, and omits comments. Files that were

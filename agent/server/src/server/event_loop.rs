@@ -600,7 +600,7 @@ impl EventLoop {
             Ok(Reply::Topics(mut topics)) => {
                 let of_ports = port_tables::measure(&self.context);
                 topics.nearly_full.extend(of_ports.into_iter().filter(TableUsage::is_nearly_full));
-                topics.access_notices.extend(self.diagnostics.reload_notice());
+                topics.access_notices.extend(self.diagnostics.file_notices());
                 topics.access_notices.extend(port_tables::notice(&self.context));
                 Response::Topics(topics)
             }

@@ -16,6 +16,8 @@ pub struct ProcessState {
     pub handlers: Handlers,
     /// Local services that the agent health-checks and announces to the cluster.
     pub services: CheckedServices,
+    /// The configured tags.
+    pub tags: Changeable<(String, String)>,
     /// The agent's tokens. It reports a problem if a join token is of another cluster.
     pub(super) token: Option<Arc<TokenSource>>,
     /// The interface or the subnet whose address the agent advertises. The options have only its present address.
@@ -32,6 +34,7 @@ impl ProcessState {
         Self {
             handlers: Handlers::new(config.handler.clone()),
             services: CheckedServices::new(config.service.clone()),
+            tags: Changeable::new(Vec::from_iter(config.tags.clone())),
             token: (!config.dev).then(|| Arc::clone(token)),
             advertise_interface: config.advertise_interface.clone(),
             reload_requests: ReloadRequests::default(),

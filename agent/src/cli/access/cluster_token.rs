@@ -5,6 +5,7 @@ use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Ui};
 use quorate_certs::ClusterToken;
+use quorate_cli::secret::protect_stdout;
 use quorate_client::client::Client;
 use quorate_protocol::access::{CredentialId, CredentialInfo, CredentialState};
 use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
@@ -12,6 +13,7 @@ use serde_json::json;
 use std::path::PathBuf;
 
 pub(super) fn generate(is_light: bool, ui: &Ui) -> Result<(), CliError> {
+    protect_stdout()?;
     let token =
         ClusterToken::generate(is_light).map_err(|error| CliError::from_parts(Exit::Error, error.what_and_next()))?;
     if ui.is_json() {

@@ -9,6 +9,7 @@ use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Ui};
 use clap::{Args, Subcommand};
 use quorate_certs::Role;
+use quorate_cli::secret::protect_stdout;
 use quorate_client::client::{Client, ClientError, CreatedToken, JoinTokenOptions};
 use quorate_protocol::access::{Owner, OwnerRole};
 use quorate_protocol::limits::printable;
@@ -131,6 +132,7 @@ pub(crate) async fn run(global: &Global, command: &TokenCommand, ui: &Ui) -> Res
         TokenCommand::List => return super::list::run(global, true, ui).await,
         TokenCommand::Create(kind) => kind,
     };
+    protect_stdout()?;
     let (options, arguments) = match kind {
         TokenKind::Agent(join) => {
             (join.limit(JoinTokenOptions::agent()), "agent --data /var/lib/quorate --join".into())

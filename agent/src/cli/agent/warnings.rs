@@ -35,7 +35,14 @@ impl Environment {
     pub(super) fn file_warnings(&self, sources: &[Source], file: &Config, merged: &Config) -> Vec<String> {
         let set: Vec<_> = sources.iter().flat_map(|source| keys::set_in(&source.text)).collect();
         let mut warnings = Vec::new();
-        for key in keys::changed(file, merged).iter().filter(|key| set.contains(key)) {
+        // Variables add to these lists, and override only the entries that they name.
+        let is_kept = |key: &str| match key {
+            "handler" => true,
+            "service" => file.service.iter().all(|service| merged.service.contains(service)),
+            "tags" => file.tags.iter().all(|(name, value)| merged.tags.get(name) == Some(value)),
+            _ => false,
+        };
+        for key in keys::changed(file, merged).iter().filter(|key| set.contains(key) && !is_kept(key)) {
             if let Some(id) = self.arguments.iter().find(|id| *id == keys::argument(key)) {
                 warnings.push(format!("{PREFIX}{} overrides `{key}` in the configuration file", id.to_uppercase()));
             }

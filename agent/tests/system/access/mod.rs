@@ -18,6 +18,7 @@ mod restoring;
 mod revocation;
 mod rotation;
 mod second_cluster;
+mod secrets;
 mod shares;
 mod table;
 mod teams;

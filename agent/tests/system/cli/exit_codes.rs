@@ -140,7 +140,7 @@ fn operator_mistakes_have_documented_exit_codes() {
 
     // `explain` with an unknown error code and with a known one.
     let plain = |args: &[&str]| cluster.run(args);
-    assert_fails(plain, &["explain", "E9999"], 8, "not_found", "none", "E0193");
+    assert_fails(plain, &["explain", "E9999"], 8, "not_found", "none", "E0194");
     assert_fails(plain, &["explain", "--all"], 2, "usage", "none", "--all");
     assert!(plain(&["explain", "e160"]).ok().starts_with("E0160  "));
     assert_eq!(plain(&["explain", "E0160", "--format", "json"]).json()["code"], "E0160");

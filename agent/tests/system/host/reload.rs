@@ -74,3 +74,23 @@ fn embedded_agent_listens_in_a_subnet_and_refuses_a_reload() {
     let output = CommandOutput::run(reload.arg(cluster.client_certs("admin", Role::Admin)));
     assert!(output.one_error(10).contains("inside another program"), "{}", output.err);
 }
+
+#[test]
+fn flags_add_to_the_file_and_a_reload_applies_changed_tags() {
+    let mut cluster = Cluster::new();
+    let file = cluster.path("agent.toml");
+    let services = "[[service]]\nname = 'db'\naddress = ':5432'\n[[service]]\nname = 'web'\naddress = ':81'";
+    let write = |tags: &str| fs::write(&file, format!("bootstrap = true\ntags = {{ {tags} }}\n{services}")).unwrap();
+    write("zone = 'east', role = 'db', old = 'x', rack = '1'");
+    cluster.start("n1", &["--config", file.to_str().unwrap(), "--tag", "role=web", "--service", "web=:80"]);
+    assert_eq!(cluster.run(&["tags", "--set", "rack=2"]).ok(), "old=x\nrack=2\nrole=web\nzone=east\n");
+    let listed = wait_until("both services are listed", || {
+        Some(cluster.run(&["services", "--all"]).out).filter(|out| out.contains(":5432") && out.contains(":80"))
+    });
+    assert!(!listed.contains(":81"), "{listed}");
+
+    write("zone = 'west', role = 'db', new = 'y', rack = '1'");
+    assert_eq!(cluster.run(&["reload"]).ok(), "reloaded; changed: tags\n");
+    let expected = "new=y\nrack=2\nrole=web\nzone=west\n";
+    wait_until("the tags are applied", || (cluster.run(&["tags"]).out == expected).then_some(()));
+}

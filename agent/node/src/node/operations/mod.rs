@@ -10,6 +10,8 @@ mod pending;
 mod stopping;
 mod validators;
 
+use std::collections::BTreeMap;
+
 pub(crate) use leaving::REMOVED;
 pub(crate) use own_tags::OwnTags;
 
@@ -101,6 +103,16 @@ impl Operations {
         change: &TagsChange,
     ) {
         self.tags.change(host, cx, now, requester, change);
+    }
+
+    pub(crate) fn configure_tags(
+        &mut self,
+        host: &mut Host,
+        cx: &mut Context,
+        now: Now,
+        tags: BTreeMap<String, String>,
+    ) {
+        self.tags.reconfigure(host, cx, now, tags);
     }
 
     pub(crate) fn tags_saved(&mut self, cx: &mut Context, id: u64, result: Result<(), String>) {

@@ -2,7 +2,7 @@
 //!
 //! Each agent changes only its own tags, so a change to another agent's tags is forwarded to that agent. A run-time
 //! change is persisted before it is acknowledged, and survives a restart. At startup, however, a key from the flags or
-//! the configuration file overrides the saved value.
+//! the configuration file overrides the saved value. So does a key that a reload adds or changes.
 
 use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::not_applied;
@@ -207,6 +207,23 @@ impl OwnTags {
                 cx.emit(Output::SaveTags { id, tags: self.set.clone() });
             }
         }
+    }
+
+    /// Applies what a reload has changed in the configured tags. The other tags keep their present values.
+    pub(super) fn reconfigure(&mut self, host: &mut Host, cx: &mut Context, now: Now, new: BTreeMap<String, String>) {
+        let (mut tags, mut set) = (own_tags(host), self.set.clone());
+        let is_removed = |key: &String| self.configured.contains_key(key) && !new.contains_key(key);
+        tags.retain(|key, _| !is_removed(key) || set.contains_key(key) || key == Member::LIGHT_TAG);
+        for (key, value) in new.iter().filter(|(key, value)| self.configured.get(*key) != Some(value)) {
+            tags.insert(key.clone(), value.clone());
+            set.remove(key);
+        }
+        if let Err(why) = check_tags(&tags) {
+            let next = "delete some of those that `quorate tags --set` has added, and restart the agent";
+            return cx.note(Level::Warn, format!("the reloaded tags are not applied ({why}); {next}"));
+        }
+        (self.configured, self.set) = (new, set);
+        host.gossip(now, quorate_membership::Input::SetTags(quorate_membership::Tags::new(tags).unwrap_or_default()));
     }
 
     /// Validates a change and returns the resulting tags, without applying it.

@@ -86,6 +86,16 @@ pub(in crate::diagnosis) const TokenNotHeld: Page = Page {
     avoid: "Do not give the servers' token to light agents.",
 };
 
+pub(in crate::diagnosis) const TokenFileExposed: Page = Page {
+    meaning: "Every user of the agent's machine can read the file in --token-file or --consul-token-file, and so has the rights of its tokens.",
+    detection: "The agent looks at the permissions of the file and of the directories above it.",
+    steps: &[
+        "Make the file private: `chmod o-rwx FILE`. For a Secret in Kubernetes, set `defaultMode: 0440` and `fsGroup`.",
+        "If you do not trust all users of that machine, replace the token: `quorate revoke --id ID`.",
+    ],
+    avoid: "Do not revoke a cluster token before the agents have its replacement.",
+};
+
 pub(in crate::diagnosis) const CertificateNotForTls: Page = Page {
     meaning: "The agent's certificate works, but OpenSSL would refuse its chain for TLS. Usually the authority is meant for another purpose, such as signing code. An agent that has a log keeps running with it, but one with a new data directory does not start.",
     detection: "The extended key usage of an authority lacks serverAuth or clientAuth, an authority has a misplaced critical extension, a certificate names another key identifier or serial number than its issuer has, or its Netscape certificate type excludes TLS.",

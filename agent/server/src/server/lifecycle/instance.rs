@@ -10,6 +10,7 @@ use super::ports::{PortState, Ports};
 use super::shutdown::stopped;
 use super::stored_state::StoredState;
 use super::supervisor::Supervisor;
+use super::tag_watch::TagWatch;
 use crate::config::{AgentOptions, CERT_TTL_DEFAULT};
 use crate::server::access::cluster_token::JoinAs;
 use crate::server::access::identity_renewal::Renewal;
@@ -147,6 +148,7 @@ pub(in crate::server) struct RunningAgent {
     stop_relay: tokio::task::JoinHandle<Option<JoinAs>>,
     /// The value of `--advertise`.
     advertise: Option<address_watch::Advertised>,
+    tags: TagWatch,
 }
 
 impl RunningAgent {
@@ -171,7 +173,9 @@ impl RunningAgent {
         }
         let replicas_max = if options.config.light { 0 } else { options.config.shard_replicas_max };
         let ports = Ports::bind(&options.config, &identity, replicas_max, &mut across_boots.port_state)?;
-        options.config.tags.extend(ports.tags.iter().cloned());
+        // The options are those of the process's start, and a reload may have changed the tags since.
+        let tags = TagWatch { configured: process.tags.subscribe(), of_ports: ports.tags.clone() };
+        options.config.tags = tags.configured.borrow().iter().chain(&tags.of_ports).cloned().collect();
 
         let feature_level = options.config.feature_level_max.map_or(FEATURE_LEVEL, |max| max.min(FEATURE_LEVEL));
         let cert_ttl = options.config.cert_ttl.unwrap_or(CERT_TTL_DEFAULT);
@@ -211,6 +215,7 @@ impl RunningAgent {
                 boot.options.config.advertise.as_ref(),
                 process.advertise_interface.as_ref(),
             ),
+            tags,
             follower: record_follower(&event_loop, process),
             renewal: renewal(&boot, &event_loop, across_boots),
             stop_relay,
@@ -244,6 +249,7 @@ impl RunningAgent {
             tokio::spawn(self.renewal.run()),
             tokio::spawn(self.descriptor.run(event_loop.log_id.subscribe(), event_loop.advertised.subscribe())),
             tokio::spawn(address_watch::run(endpoint.local_addr(), self.advertise, event_loop.inputs.clone())),
+            tokio::spawn(self.tags.run(event_loop.inputs.clone())),
             tokio::spawn(announce_settled(event_loop.context.clone(), handlers.clone())),
         ];
         let (exit, mut streams, shards) = event_loop.run(sources).await;

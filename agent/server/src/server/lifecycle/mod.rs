@@ -18,4 +18,5 @@ mod signals;
 mod start_retry;
 mod stored_state;
 mod supervisor;
+mod tag_watch;
 pub(super) mod wait_log;

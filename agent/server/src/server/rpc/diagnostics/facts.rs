@@ -89,12 +89,19 @@ impl DiagnosticsRecorder {
         self.state().reload_refusals.clone()
     }
 
-    /// Returns a notice if the agent has refused its last reload.
-    pub(in crate::server) fn reload_notice(&self) -> Option<LogProblem> {
-        let state = self.state();
-        let agent = state.identity.as_ref()?.0.subject().name().to_string();
-        let text = state.reload_refusals.describe(&agent)?;
-        Some(LogProblem { shard: 0, agent, code: Some(Cause::ReloadRefused.code()), text })
+    /// Returns the notices about the agent's own files: a refused reload, and exposed tokens.
+    pub(in crate::server) fn file_notices(&self) -> Vec<LogProblem> {
+        let (agent, refused, token) = {
+            let state = self.state();
+            let Some((identity, _)) = &state.identity else { return Vec::new() };
+            let agent = identity.subject().name().to_string();
+            (agent.clone(), state.reload_refusals.describe(&agent), state.token.clone())
+        };
+        let exposed = token.iter().flat_map(|token| token.exposed_files());
+        let exposed = exposed.map(|file| format!("all users of {agent} can read the token in {}", file.display()));
+        let all = refused.map(|text| (Cause::ReloadRefused, text)).into_iter();
+        let all = all.chain(exposed.map(|text| (Cause::TokenFileExposed, text)));
+        all.map(|(cause, text)| LogProblem { shard: 0, agent: agent.clone(), code: Some(cause.code()), text }).collect()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -315,7 +322,7 @@ impl DiagnosticsRecorder {
             diagnostics.problems.push(Problem { code: Some(Cause::DiskReadOnly.code()), text });
         }
         diagnostics.problems.extend(self.certificate_problem());
-        diagnostics.problems.extend(self.reload_notice().map(|it| Problem { code: it.code, text: it.text }));
+        diagnostics.problems.extend(self.file_notices().into_iter().map(|it| Problem { code: it.code, text: it.text }));
         diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
         let held = self.state().token.as_deref().map(TokenSource::cluster_tokens).unwrap_or_default();
         let listed = table.into_iter().flat_map(AccessTable::cluster_tokens).map(|token| token.id);
