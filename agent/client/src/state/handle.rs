@@ -13,6 +13,7 @@ use crate::client::{Client, ClientError, ReadLevel, new_nonce};
 use quorate_protocol::api::{MachineInfo, SnapshotInfo};
 use quorate_protocol::limits::check_id;
 use quorate_protocol::record::Record;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -74,6 +75,7 @@ impl<M: StateMachine> Machine<M> {
             client,
             streams: encoding::Streams::of(&info.name),
             status: watch::Sender::default(),
+            accepts_loss: false.into(),
             sent: Arc::new(Sent::new(random)),
             interpreter: RwLock::new(Guarded { core, stopped: None, readable_from: 0 }),
         });
@@ -209,6 +211,13 @@ impl<M: StateMachine> Machine<M> {
         let events = self.0.shared.read().core.outbox.end() - 1;
         let is_published = |status: &ReplicaStatus| status.published >= events;
         self.reach_by("the publication of its events", |status| status.published, is_published).await
+    }
+
+    /// Lets this replica save snapshots although it has dropped fields, which makes their loss permanent.
+    ///
+    /// Call this if you have removed a field on purpose, and [`ReplicaStatus::loss`] names it.
+    pub fn accept_loss(&self) {
+        self.0.shared.accepts_loss.store(true, Ordering::Relaxed);
     }
 
     /// Writes a snapshot of this replica's state now. Replicas do that by themselves when it is due.

@@ -73,6 +73,8 @@ pub(super) struct Interpreter<M> {
     pub(super) outbox: Outbox,
     /// The first data in the snapshot or the commands that this program has dropped.
     pub(super) loss: Option<Difference>,
+    /// The first field that it has dropped. A skipped command does not count, or any writer could end all snapshots.
+    pub(super) dropped_field: Option<Difference>,
     constants: Constants,
     ids: IdTable,
     /// The encoded output of the last applied command.
@@ -87,6 +89,7 @@ impl<M: StateMachine> Interpreter<M> {
             counters: Counters { commands: first_command.saturating_sub(1), version: 1, ..Counters::default() },
             outbox: Outbox::new(first_event, VecDeque::new()),
             loss: None,
+            dropped_field: None,
             constants,
             ids: IdTable::default(),
             output: Vec::new(),
@@ -157,7 +160,7 @@ impl<M: StateMachine> Interpreter<M> {
             Err(rejection) => return Outcome::Rejected(rejection),
         };
         if names_active_version(record, version) {
-            self.note_loss(item.offset, || losses::of_command(command_json(record), &command));
+            self.note_dropped_field(item.offset, || losses::of_command(command_json(record), &command));
         }
         let id = header(record, ID_HEADER).filter(|_| !mutant!(CommandIdIgnored)).map(IdHash::of);
         if let Some(first) = id.and_then(|id| self.ids.get(id)) {
@@ -187,10 +190,19 @@ impl<M: StateMachine> Interpreter<M> {
         }
     }
 
+    fn note_dropped_field(&mut self, offset: u64, find: impl FnOnce() -> Option<String>) {
+        if self.dropped_field.is_none()
+            && let Some(detail) = find()
+        {
+            self.note_loss(offset, || Some(detail.clone()));
+            self.dropped_field = Some(Difference { offset, detail });
+        }
+    }
+
     /// Finds out whether the state lacks anything of the `snapshot` at `offset`, from which it was just loaded.
     pub(super) fn compare_with(&mut self, snapshot: &[u8], offset: u64) {
         let saved = catch_panic(|| self.state.save(self.counters.version));
-        self.note_loss(offset, || losses::of_state(split(snapshot).ok()?.0, &saved.ok()?.ok()?));
+        self.note_dropped_field(offset, || losses::of_state(split(snapshot).ok()?.0, &saved.ok()?.ok()?));
     }
 
     /// Serializes everything.
@@ -211,7 +223,7 @@ impl<M: StateMachine> Interpreter<M> {
             quorate_protocol::codec::decode(rest, "snapshot").map_err(|error| error.to_string())?;
         let state = catch_panic(|| M::load(counters.version, state))?.map_err(|error| error.to_string())?;
         let (outbox, ids) = (Outbox::new(first_event, events), ids.into_iter().collect());
-        Ok(Self { state, counters, outbox, loss: None, constants, ids, output: Vec::new() })
+        Ok(Self { state, counters, outbox, loss: None, dropped_field: None, constants, ids, output: Vec::new() })
     }
 }
 

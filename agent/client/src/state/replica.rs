@@ -295,7 +295,7 @@ impl<M: StateMachine> Replica<M> {
             }
             status.trouble = trouble;
             if let Some(loss) = loss {
-                log::warn!(machine = self.info.name, "the replica continues, but loses data {loss}");
+                log::warn!(machine = self.info.name, "the replica continues, but lacks data {loss}");
                 status.loss = Some(loss);
             }
             (status.position, status.published, status.events) = (position, published, events);

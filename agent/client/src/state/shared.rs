@@ -9,6 +9,7 @@ use crate::client::{Client, ClientError};
 use quorate_protocol::api::SnapshotInfo;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::Poll;
 use tokio::sync::{oneshot, watch};
@@ -38,8 +39,8 @@ pub struct ReplicaStatus {
     /// Why this replica's last attempt to write a snapshot failed, if it did. Without snapshots, the log grows.
     pub snapshot_error: Option<Error>,
     /// The first data that this program has dropped: a field of the snapshot or of a submitted command, or a command
-    /// that it cannot decode and does not stop at. A migration or a rollback may do that on purpose, so the replica only
-    /// warns. [`replay`](super::replay) reports it as a difference.
+    /// that it cannot decode and does not stop at. The replica keeps serving. After a dropped field, it saves no
+    /// snapshot until [`accept_loss`](super::Machine::accept_loss) is called. [`replay`](super::replay) reports it as a difference.
     pub loss: Option<Difference>,
     /// Why no records arrive at the moment, for example because no agent is reachable. The replica keeps trying.
     pub trouble: Option<ClientError>,
@@ -57,6 +58,8 @@ pub(super) struct Shared<M: StateMachine> {
     pub(super) streams: Streams,
     pub(super) status: watch::Sender<ReplicaStatus>,
     pub(super) sent: Arc<Sent<M::Output>>,
+    /// Whether the program lets snapshots make the loss of fields permanent.
+    pub(super) accepts_loss: AtomicBool,
     /// The state, or the reason why it must not be read. Only the replica's task writes it.
     pub(super) interpreter: RwLock<Guarded<M>>,
 }

@@ -96,6 +96,12 @@ async fn deploy<S: Shape, C: Shape, E: Shape>(client: &Client, name: &str, balan
     machine.submit(&C::of(100)).await.unwrap();
     // A reported divergence prevents snapshots.
     if client.machine_info(name).await.unwrap().unwrap().divergence.is_none() {
+        if !passes {
+            let before = client.machine_info(name).await.unwrap().unwrap().snapshot;
+            assert!(machine.snapshot().await.unwrap_err().to_string().contains("accept_loss"), "{name}");
+            assert_eq!(client.machine_info(name).await.unwrap().unwrap().snapshot, before, "{name}");
+            machine.accept_loss();
+        }
         machine.snapshot().await.unwrap();
     }
     machine.submit(&C::of(10)).await.unwrap();

@@ -9,24 +9,36 @@ use crate::state::task::Task;
 use quorate_protocol::api::SnapshotInfo;
 use quorate_protocol::log;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 impl<M: StateMachine> Replica<M> {
+    /// Returns why this replica must not save its state.
+    fn refusal(&self) -> Option<String> {
+        if self.publisher.is_unable() {
+            return Some("this replica is read-only".into());
+        }
+        if self.info.divergence.is_some() {
+            return Some("a replica has diverged; see `quorate machine show`".into());
+        }
+        let guarded = self.shared.read();
+        let lost = guarded.core.dropped_field.as_ref().filter(|_| !self.shared.accepts_loss.load(Ordering::Relaxed))?;
+        Some(format!("it would lose data for good, {lost}, or call `Machine::accept_loss`"))
+    }
+
     pub(super) async fn consider_snapshot(&mut self, counters: &Counters) {
         let is_due = self.policy.should_write(&self.info, counters, Instant::now());
-        let refusal = if self.publisher.is_unable() {
-            Some("this replica is read-only")
-        } else {
-            self.info.divergence.as_ref().map(|_| "a replica has diverged; see `quorate machine show`")
-        };
-        if let Some(why) = refusal {
-            let error = Error::Snapshot { why: why.into() };
+        if !is_due && self.snapshot_requests.is_empty() {
+            return;
+        }
+        if let Some(why) = self.refusal() {
+            let error = Error::Snapshot { why };
             return self.snapshot_requests.drain(..).for_each(|reply| drop(reply.send(Err(error.clone()))));
         }
         let resume = self.cursor.command_position.min(self.cursor.event_position);
         let is_behind =
             resume < self.info.pin || self.info.snapshot.is_some_and(|last| last.commands > counters.commands);
-        if is_behind || !is_due && self.snapshot_requests.is_empty() {
+        if is_behind {
             return;
         }
         self.snapshot_replies = std::mem::take(&mut self.snapshot_requests);
