@@ -5,6 +5,7 @@ use super::lags::LagCache;
 use super::leaders::Leaders;
 use super::logs::TopicCache;
 use super::quota::Quota;
+use super::service_lists::ServiceLists;
 #[cfg(feature = "kafka")]
 use super::stream_cache::StreamCache;
 use quorate_certs::Role;
@@ -22,6 +23,7 @@ pub struct Caller {
     pub(super) quota: Arc<Quota>,
     pub(super) topics: TopicCache,
     pub(super) lags: LagCache,
+    pub(super) service_lists: ServiceLists,
     #[cfg(feature = "kafka")]
     pub(super) leaders: Leaders,
     #[cfg(feature = "kafka")]
@@ -36,7 +38,7 @@ pub struct Caller {
 impl Caller {
     /// Creates a caller whose requests go through `client`, and count against `quota`.
     pub fn new(name: String, role: Role, client: Client, quota: Arc<Quota>) -> Self {
-        let (topics, lags) = Default::default();
+        let (topics, lags, service_lists) = Default::default();
         Self {
             name,
             role,
@@ -44,6 +46,7 @@ impl Caller {
             quota,
             topics,
             lags,
+            service_lists,
             #[cfg(feature = "kafka")]
             leaders: Leaders::default(),
             #[cfg(feature = "kafka")]

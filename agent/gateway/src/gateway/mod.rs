@@ -43,6 +43,7 @@ mod response;
 mod route_table;
 mod routes;
 mod selection;
+mod service_lists;
 mod sse;
 #[cfg(feature = "kafka")]
 mod stream_cache;

@@ -13,7 +13,9 @@ const BYTES_MAX: usize = 32 << 20;
 pub(super) const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 /// The number of one identity's event streams that read old records at a time. Each holds a few log entries in memory.
 const CATCH_UPS_MAX: usize = 4;
-/// Likewise for pages, which do not wait for their clients.
+/// How long a stream reads old records before it lets those that wait do so.
+pub(super) const TURN: Duration = Duration::from_millis(250);
+/// The number of its pages that are searched at a time. They do not wait for their clients.
 const SEARCHES_MAX: usize = 16;
 /// The bytes of one identity's Kafka requests that are read ahead beyond the first few of each connection. The rest of
 /// the quota of bodies thus remains for other connections.

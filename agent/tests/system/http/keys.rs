@@ -434,3 +434,23 @@ fn without_a_quorum_writes_fail_and_watches_report_a_problem() {
     }
     assert_eq!(value_of(&api, "k&read=committed").unwrap(), "old");
 }
+
+/// The agent drops the keys that it holds for a stalled watch, and lists them again.
+#[test]
+fn stalled_watches_get_each_key_once_and_hold_up_no_other() {
+    let cluster = cluster_of(1);
+    let (api, value) = (writer(&cluster, "n1", "app"), "v".repeat(400_000));
+    let keys = Vec::from_iter((10..40).map(|n| format!("big/{n}")));
+    keys.iter().for_each(|key| _ = put(&api, key, &[], &value).ok());
+    let open = || api.events("/v1/kv/watch?prefix=big/&initial=true", &[]).unwrap();
+    let stalled = Vec::from_iter((0..8).map(|_| open()));
+    let read_all = |mut events: Events| {
+        let changes = Vec::from_iter(keys.iter().map(|_| next_change(&mut events).data));
+        assert!(changes.iter().map(|change| change["key"].as_str().unwrap()).eq(&keys));
+        assert_eq!(changes.iter().position(|change| change["is_last"] == true), Some(keys.len() - 1));
+        events
+    };
+    let watches = Vec::from_iter([open()].into_iter().chain(stalled).map(read_all));
+    put(&api, "big/new", &[], "1").ok();
+    watches.into_iter().for_each(|mut events| assert_eq!(next_change(&mut events).data["key"], "big/new"));
+}

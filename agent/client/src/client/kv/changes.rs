@@ -3,8 +3,8 @@
 use super::listing::Watched;
 use super::watch::start_after_trim;
 use crate::client::error::ClientError;
-use crate::client::{Client, Tail, unexpected};
-use quorate_protocol::api::Start;
+use crate::client::{Client, Tail, last, unexpected};
+use quorate_protocol::api::{ReadLevel, Start};
 use quorate_protocol::kv::Change;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -17,8 +17,8 @@ pub struct Changes {
     position: u64,
     /// `None` while paused.
     tail: Option<Tail>,
-    /// An existing key that was returned, and is to be returned again.
-    returned: Option<Change>,
+    /// The end of the old changes, while they are being read.
+    behind: Option<u64>,
 }
 
 impl Changes {
@@ -29,13 +29,13 @@ impl Changes {
             watched: Watched::new(client, store, prefix, lists.then_some(position)),
             position,
             tail: None,
-            returned: None,
+            behind: None,
         }
     }
 
     /// Returns the revision from which a new reader continues this one, or `None` while existing keys remain.
     pub fn position(&self) -> Option<u64> {
-        (self.watched.can_resume_at(self.position) && self.returned.is_none()).then_some(self.position)
+        self.watched.can_resume_at(self.position).then_some(self.position)
     }
 
     /// Returns whether another change has already arrived.
@@ -43,16 +43,31 @@ impl Changes {
         self.watched.existing().is_some() || self.tail.as_ref().is_some_and(Tail::is_ready)
     }
 
-    /// Frees the records that have arrived, and stops reading until the next call of [`next`](Self::next).
-    pub fn pause(&mut self) {
-        self.tail = None;
+    /// Returns whether existing keys remain, or changes before the end that [`catch_up`](Self::catch_up) has found.
+    pub fn is_behind(&self) -> bool {
+        self.watched.is_listing() || self.behind.is_some_and(|end| self.position < end)
     }
 
-    /// Pauses, and makes [`next`](Self::next) return `change` again.
+    /// Finds the end of the agent's log, for [`is_behind`](Self::is_behind). Call it only while paused.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn catch_up(&mut self) -> Result<(), ClientError> {
+        self.behind = Some(last::end(&self.watched.client, ReadLevel::Committed).await?);
+        Ok(())
+    }
+
+    /// Frees the keys and records that have arrived, and stops reading until the next call of [`next`](Self::next).
+    pub fn pause(&mut self) {
+        self.tail = None;
+        self.watched.forget_existing(false);
+    }
+
+    /// Pauses, and makes [`next`](Self::next) read the `change` that it has just returned again.
     pub fn pause_before(&mut self, change: Change) {
         match self.tail.take() {
             Some(_) => self.position = change.revision,
-            None => self.returned = Some(change),
+            None => self.watched.forget_existing(true),
         }
     }
 
@@ -97,9 +112,6 @@ impl Changes {
     /// # Cancel safety
     /// If the future is dropped, resume from the last change that was returned.
     pub async fn next(&mut self, limit: Duration) -> Result<Option<Change>, ClientError> {
-        if let Some(returned) = self.returned.take() {
-            return Ok(Some(returned));
-        }
         if let Some(existing) = self.watched.existing() {
             self.watched.pass_existing();
             return Ok(Some(existing));
@@ -107,11 +119,16 @@ impl Changes {
         if self.watched.is_listing() {
             return Box::pin(self.watched.list()).await.map(|()| None);
         }
-        let tail =
-            self.tail.get_or_insert_with(|| self.watched.tail(Start::Offset(self.position), None).reporting_promptly());
+        let tail = self.tail.get_or_insert_with(|| {
+            self.behind.take_if(|end| *end <= self.position);
+            self.watched.tail(Start::Offset(self.position), self.behind).reporting_promptly()
+        });
         let result = match timeout(limit, tail.next()).await {
             Ok(Some(item)) => item.map(|item| self.watched.change_of(item, tail)),
-            Ok(None) if tail.has_ended() => Err(unexpected("watch")),
+            Ok(None) if tail.has_ended() => {
+                (self.position, self.tail) = (self.behind.take().ok_or_else(|| unexpected("watch"))?, None);
+                return Ok(None);
+            }
             Ok(None) | Err(_) => Ok(None),
         };
         self.position = self.position.max(tail.position().unwrap_or(0));

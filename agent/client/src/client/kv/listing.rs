@@ -28,14 +28,23 @@ struct Listing {
     /// revisions of each key only grow.
     end: u64,
     keys: VecDeque<KeyValue>,
+    /// The key after which the next page begins.
     after: Option<String>,
     more: bool,
+    /// The key that was reported last, and the one before it.
+    passed: [Option<String>; 2],
 }
 
 impl Watched {
     /// With `listed_before`, the watch begins with the keys whose revisions are below it.
     pub(super) fn new(client: Client, store: String, prefix: String, listed_before: Option<u64>) -> Self {
-        let listing = listed_before.map(|end| Listing { end, keys: VecDeque::new(), after: None, more: true });
+        let listing = listed_before.map(|end| Listing {
+            end,
+            keys: VecDeque::new(),
+            after: None,
+            more: true,
+            passed: [None, None],
+        });
         Self { client, store, prefix, listing, consistent_from: None }
     }
 
@@ -66,7 +75,20 @@ impl Watched {
 
     /// Moves past the key that [`existing`](Self::existing) has returned.
     pub(super) fn pass_existing(&mut self) {
-        self.listing.as_mut().map(|listing| listing.keys.pop_front());
+        if let Some(Listing { keys, passed, .. }) = &mut self.listing {
+            *passed = [keys.pop_front().map(|it| it.key), passed[0].take()];
+        }
+    }
+
+    /// Frees the existing keys that have arrived, so that they are listed again. With `repeats_last`, that includes the
+    /// key that was passed last.
+    pub(super) fn forget_existing(&mut self, repeats_last: bool) {
+        if let Some(listing) = self.listing.as_mut().filter(|listing| repeats_last || !listing.keys.is_empty()) {
+            if repeats_last {
+                listing.passed = [listing.passed[1].take(), None];
+            }
+            (listing.keys, listing.after, listing.more) = (VecDeque::new(), listing.passed[0].clone(), true);
+        }
     }
 
     /// Reads the next page of existing keys. After an error, it can be called again.

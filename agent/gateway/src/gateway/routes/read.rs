@@ -7,7 +7,7 @@ use crate::gateway::logs::TargetParams;
 use crate::gateway::page::PageObject;
 use crate::gateway::page::PageParams;
 use crate::gateway::problem::Problem;
-use crate::gateway::quota::Quota;
+use crate::gateway::quota::{Quota, TURN};
 use crate::gateway::reader::Reader;
 use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::selection::{Located, ReadParams, Selection};
@@ -20,8 +20,6 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 const WAIT_MAX: Duration = Duration::from_mins(1);
-/// How long a stream reads old records before it lets those that wait do so.
-const TURN: Duration = Duration::from_millis(250);
 
 pub(super) fn routes() -> Routes {
     routes! {

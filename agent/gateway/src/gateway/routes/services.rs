@@ -6,12 +6,13 @@ use crate::gateway::call::Call;
 use crate::gateway::problem::Problem;
 use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
+use crate::gateway::service_lists::ServiceList;
 use crate::gateway::sse::{self, POSITION_INTERVAL, Sink};
 use crate::json::service::{ServicesObject, why_unavailable};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use quorate_certs::Role;
-use quorate_client::client::{Client, ServiceWatch};
+use quorate_client::client::Client;
 use quorate_primitives::text;
 use quorate_protocol::events::ServiceObject;
 use quorate_protocol::limits::shown;
@@ -21,6 +22,7 @@ use quorate_protocol::services::{CheckState, Instances, Service, ServiceRequest,
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio::time::timeout;
 
 const DEFINITION_LIMIT: Limit = Limit { what: "a definition", bytes: 512 << 10, hint: "shorten it" };
@@ -243,30 +245,29 @@ struct ChangesObject<'a> {
 async fn follow(call: Call<FollowParams>) -> Result<Response, Problem> {
     let name = call.params.name.as_deref();
     name.map(check_service_name).transpose()?;
-    let open = async { call.client.follow_services(name).await.map_err(Problem::of_read) };
+    let open = call.caller.service_lists.follow(&call.client, name.map(Into::into));
     Ok(sse::respond(&call, open, send_changes).await)
 }
 
-async fn send_changes(mut watch: ServiceWatch, mut sink: Sink) -> Result<(), Problem> {
+async fn send_changes(mut list: ServiceList, mut sink: Sink) -> Result<(), Problem> {
     fn identity(service: &Service) -> [&str; 4] {
         [&service.agent, &service.name, &service.address, service.details.as_ref().map_or("", |details| &details.id)]
     }
-    let mut last: Option<Vec<Service>> = None;
+    let mut last: Option<Arc<Listing<Service>>> = None;
     loop {
         sink.flush().await?;
-        let Ok(listing) = timeout(POSITION_INTERVAL, watch.next_listing()).await else {
+        let Ok(listing) = timeout(POSITION_INTERVAL, list.next()).await else {
             sink.keep_alive();
             continue;
         };
-        let Listing { items, completeness, .. } = listing.ok_or_else(Problem::stopping)?.map_err(Problem::of_read)?;
-        let mut gone = BTreeMap::from_iter(last.iter().flatten().map(|it| (identity(it), it)));
+        let listing = listing?;
+        let (items, completeness) = (&listing.items, listing.completeness);
+        let mut gone = BTreeMap::from_iter(last.iter().flat_map(|last| &last.items).map(|it| (identity(it), it)));
         let changed =
             ServicesObject::new(items.iter().filter(|it| gone.remove(&identity(it)) != Some(it)), completeness);
         let event =
             ChangesObject { changed, removed: gone.into_values().map(Into::into).collect(), is_first: last.is_none() };
-        while !sink.try_event(None, &event) {
-            sink.flush().await?;
-        }
-        last = Some(items);
+        // The event is built again once there is memory for it, so that a stalled stream does not keep it.
+        if sink.try_event(None, &event) { last = Some(listing) } else { list.repeat() }
     }
 }

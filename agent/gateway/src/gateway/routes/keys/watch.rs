@@ -3,6 +3,7 @@
 use crate::gateway::call::Call;
 use crate::gateway::cursor::{Cursor, LogTag};
 use crate::gateway::problem::Problem;
+use crate::gateway::quota::{Quota, TURN};
 use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::routes::store::{StoreParams, bind};
 use crate::gateway::sse::{self, LAST_EVENT_ID, POSITION_INTERVAL, Sink};
@@ -11,6 +12,7 @@ use crate::json::record::Values;
 use axum::response::Response;
 use quorate_client::client::{Changes, ClientError};
 use serde::Deserialize;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,7 +53,8 @@ struct WatchParams {
 ))]
 async fn watch(call: Call<(WatchParams, StoreParams)>) -> Response {
     let values = call.params.0.values.unwrap_or_default();
-    sse::respond(&call, open(&call), |(log, changes), sink| send_changes(log, changes, values, sink)).await
+    let quota = Arc::clone(&call.caller.quota);
+    sse::respond(&call, open(&call), |(log, changes), sink| send_changes(log, changes, values, quota, sink)).await
 }
 
 /// Finds the start, and all errors that can still be the status of the response.
@@ -78,27 +81,74 @@ async fn open(call: &Call<(WatchParams, StoreParams)>) -> Result<(LogTag, Change
     Ok((log, changes))
 }
 
-async fn send_changes(log: LogTag, mut changes: Changes, values: Values, mut sink: Sink) -> Result<(), Problem> {
-    let mut position_at = Instant::now();
+/// Sends the changes. A client that is stalled or waits for its turn has no reader, and so holds no keys in memory.
+async fn send_changes(
+    log: LogTag,
+    changes: Changes,
+    values: Values,
+    quota: Arc<Quota>,
+    sink: Sink,
+) -> Result<(), Problem> {
+    let mut watcher = Watcher { log, changes, values, sink, position_at: Instant::now() };
     loop {
-        if let Some(position) = changes.position().filter(|_| Instant::now() >= position_at) {
-            position_at = Instant::now() + POSITION_INTERVAL;
-            sink.position(&Cursor::at(log, position));
-        }
-        if (sink.is_full() || !changes.is_ready()) && !sink.try_flush().await {
-            // The watch of a stalled client holds no records in memory.
-            changes.pause();
-            sink.flush().await?;
-        }
-        let limit = position_at.saturating_duration_since(Instant::now());
-        if let Some(change) = changes.next(limit).await.map_err(problem_of)? {
-            let next = changes.position();
-            let id = next.map(|next| Cursor::at(log, next));
-            if !sink.try_event(id.as_ref(), &ChangeObject::new(&change, next, values)) {
-                changes.pause_before(change);
-                sink.flush().await?;
+        watcher.report_position();
+        watcher.sink.flush().await?;
+        Box::pin(watcher.changes.catch_up()).await.map_err(problem_of)?;
+        if watcher.changes.is_behind() {
+            let (_permit, turn_end) = (quota.catch_ups.wait_for(1).await, Instant::now() + TURN);
+            let must_yield = || Instant::now() >= turn_end && quota.catch_ups.is_exhausted();
+            if !watcher.forward(|changes, has_sent| !changes.is_behind() || has_sent && must_yield()).await? {
+                continue;
             }
         }
+        if watcher.changes.is_behind() {
+            watcher.changes.pause();
+        } else {
+            watcher.forward(|_, _| false).await?;
+        }
+    }
+}
+
+struct Watcher {
+    log: LogTag,
+    changes: Changes,
+    values: Values,
+    sink: Sink,
+    /// When the next event `position` is due.
+    position_at: Instant,
+}
+
+impl Watcher {
+    fn report_position(&mut self) {
+        if let Some(position) = self.changes.position().filter(|_| Instant::now() >= self.position_at) {
+            self.position_at = Instant::now() + POSITION_INTERVAL;
+            self.sink.position(&Cursor::at(self.log, position));
+        }
+    }
+
+    /// Sends changes until `is_done`, which also learns whether any was sent. If the client stalls first, pauses the
+    /// changes and returns `false`.
+    async fn forward(&mut self, is_done: impl Fn(&Changes, bool) -> bool) -> Result<bool, Problem> {
+        let mut has_sent = false;
+        while !is_done(&self.changes, has_sent) {
+            self.report_position();
+            let Self { log, changes, values, sink, position_at } = self;
+            if (sink.is_full() || !changes.is_ready()) && !sink.try_flush().await {
+                changes.pause();
+                return Ok(false);
+            }
+            let limit = position_at.saturating_duration_since(Instant::now());
+            if let Some(change) = changes.next(limit).await.map_err(problem_of)? {
+                let next = changes.position();
+                let id = next.map(|next| Cursor::at(*log, next));
+                if !sink.try_event(id.as_ref(), &ChangeObject::new(&change, next, *values)) {
+                    changes.pause_before(change);
+                    return Ok(false);
+                }
+                has_sent = true;
+            }
+        }
+        Ok(true)
     }
 }
 
