@@ -10,6 +10,7 @@ mod destination;
 mod file;
 mod imported;
 mod kafka_keys;
+mod losses;
 mod plan;
 mod reader;
 mod route;
@@ -59,12 +60,15 @@ pub struct ImportArgs {
     /// identified by its first records
     #[arg(long, env = "QUORATE_ID", value_name = "ID")]
     id: Option<String>,
-    /// Import only this stream. By default all records are imported, except events sent with `quorate event --durable`:
-    /// importing those would run their handlers again
+    /// Import only this stream
     #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM")]
     stream: Option<String>,
-    /// Import Kafka producers' keys into a compacted topic although they cannot keep their partitions. Later updates
-    /// and tombstones from those producers may then miss the copies
+    /// Drop the fields that a record does not have, and leave out the records of $ streams and durable events, whose
+    /// handlers would run again
+    #[arg(long)]
+    allow_loss: bool,
+    /// Import Kafka producers' keys although they cannot keep their partitions. Later records and tombstones from those
+    /// producers may then go to other shards than the copies
     #[arg(long)]
     allow_repartition: bool,
     #[command(flatten)]
@@ -97,8 +101,8 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
     let valid = id.map_or(Ok(()), |id| check_id("id", id)).and(args.stream.as_deref().map_or(Ok(()), check_stream));
     valid.map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
     ui.set_shard(args.target.shard.unwrap_or(0));
-    let input = open(&args.file, has_id, &selection)?;
-    let client = find::client_with_ids(global, ui)?;
+    let input = open(&args.file, has_id, &selection, args.allow_loss)?;
+    let client = find::client(global, find::AgentTarget::Any)?;
     let destination = Destination::from(args.target.resolve(&client, ui).await?);
     let file = if let Input::File(file) = &input { Some(&**file) } else { None };
     let (is_topic, mut value_max) = (destination.logs().len() > 1, usize::MAX);
@@ -148,6 +152,7 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
     let (sender, messages) = mpsc::channel(READ_AHEAD);
     let mut reader =
         Reader::new(route, kafka_keys, value_max, backlog, move |message| sender.blocking_send(message).is_ok());
+    reader.allows_loss = args.allow_loss;
     // In the export of a compacted topic, a dead letter may precede all remaining records of its original's stream.
     if let Some(file) = file.filter(|_| destination.logs()[0].is_compacted()) {
         reader.streams.extend(file.streams.iter().filter(|stream| selection.includes(stream)).cloned());
@@ -197,7 +202,7 @@ async fn refuse_reserved_streams(
     Err(CliError::new(Exit::Refused, what, hint).outcome(Outcome::NotApplied))
 }
 
-fn open(path: &Path, has_id: bool, selection: &Selection) -> Result<Input, CliError> {
+fn open(path: &Path, has_id: bool, selection: &Selection, allows_loss: bool) -> Result<Input, CliError> {
     let pipe = |pipe: Box<dyn Read + Send>| {
         let what = "an input that can be read only once needs an id, under which the log tracks its progress";
         let no_id = || CliError::new(Exit::Usage, what, "give one with --id, or give a file");
@@ -217,7 +222,7 @@ fn open(path: &Path, has_id: bool, selection: &Selection) -> Result<Input, CliEr
     if !kind.is_file() {
         return pipe(Box::new(file));
     }
-    Ok(Input::File(Box::new(CheckedFile::read(file, selection).map_err(|error| in_file(path, error))?)))
+    Ok(Input::File(Box::new(CheckedFile::read(file, selection, allows_loss).map_err(|error| in_file(path, error))?)))
 }
 
 fn in_file(path: &Path, error: CliError) -> CliError {

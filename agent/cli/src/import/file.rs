@@ -1,5 +1,6 @@
 //! A regular file as the input of an import. It is validated completely before anything is appended.
 
+use super::losses;
 use super::source::{ByText, Selection, Source};
 use crate::output::{CliError, Exit, Outcome};
 use quorate_protocol::api::progress::Progress;
@@ -46,18 +47,22 @@ pub(super) struct CheckedFile {
     /// The number of partitions that all selected records with Kafka's keys name. Without such records, the first
     /// number that any names.
     pub(super) partitions: Option<u32>,
+    pub(super) has_kafka_keys: bool,
     /// The size in bytes of the largest value among the records selected for import.
     largest: usize,
 }
 
 impl CheckedFile {
-    pub(super) fn read(file: File, selection: &Selection) -> Result<Self, CliError> {
+    pub(super) fn read(file: File, selection: &Selection, allows_loss: bool) -> Result<Self, CliError> {
         let mut hashed = HashingReader { file: &file, hash: Xxh3::new(), len: 0 };
         let mut fingerprints = ByText::<Fingerprint>::default();
         let (mut first_count, mut kafka_count) = (None, None);
         let (mut streams, mut largest) = (BTreeSet::new(), 0);
         let (mut source, scope) = (Source::new(&mut hashed), selection.scope());
         while let Some(line) = source.next(|| {})? {
+            if !allows_loss {
+                losses::check(&line, source.number(), selection)?;
+            }
             if selection.includes(&line.record.stream) {
                 largest = largest.max(line.record.value.len());
                 let count = line.partition.map(|partition| partition.count);
@@ -73,7 +78,8 @@ impl CheckedFile {
             }
         }
         let (len, hash) = (hashed.len, hashed.hash.digest128());
-        Ok(Self { file, len, hash, fingerprints, streams, partitions: kafka_count.unwrap_or(first_count), largest })
+        let (partitions, has_kafka_keys) = (kafka_count.unwrap_or(first_count), kafka_count.is_some());
+        Ok(Self { file, len, hash, fingerprints, streams, partitions, has_kafka_keys, largest })
     }
 
     /// Starts another pass over the file. Passes share the file position, so the previous one must have finished.

@@ -1,6 +1,7 @@
 //! Refuses, or warns of, imported Kafka keys that do not keep their partitions.
 //!
-//! Producers keep writing such a key to its old partition, so in a compacted topic nothing ever replaces the copy.
+//! Producers keep writing such a key to its old partition, so its records lose their order, and in a compacted topic
+//! nothing ever replaces the copy.
 
 use super::route::Route;
 use crate::output::{CliError, Exit, Outcome};
@@ -29,7 +30,7 @@ impl KafkaKeys {
     pub(super) fn new(first_log: &Client, is_move_accepted: bool) -> Self {
         let first = Partition::of(first_log).filter(|partition| partition.count > 1);
         let is_compacted = first_log.is_compacted();
-        Self { first, is_compacted, must_stay: first.is_some() && is_compacted && !is_move_accepted }
+        Self { first, is_compacted, must_stay: first.is_some() && !is_move_accepted }
     }
 
     /// Checks the line with this `number`, which `route` sends to the log `index`. Returns the text of a warning.
@@ -63,7 +64,10 @@ impl KafkaKeys {
             Some(origin) if origin.count != to.count => "import into a topic with as many shards as the exported one",
             Some(_) => "give --topic without --shard, and import each export separately",
         };
-        let what = format!("{what}, so updates and tombstones may miss it in this compacted topic");
+        let what = match self.is_compacted {
+            true => format!("{what}, so updates and tombstones may miss it in this compacted topic"),
+            false => format!("{what}, so later records of that key may be read before it"),
+        };
         Err(refusal(what, &format!("{remedy}, or accept that with --allow-repartition")))
     }
 }

@@ -135,10 +135,11 @@ impl Planner<'_> {
         let parts = self.imported.prefixes();
         let mut route = Route::of(&own.prefixes);
         route.follow(parts);
+        let has_parts = !parts.is_empty();
         let check_marker = format!("import.checked.{:032x}", xxh3_128(base.as_bytes()));
-        let is_unchecked = self.destination.logs()[0].is_compacted()
-            && !parts.is_empty()
-            && !self.look_up(slice::from_ref(&check_marker)).await?.contains(&true);
+        let is_unchecked = has_parts && !self.look_up(slice::from_ref(&check_marker)).await?.contains(&true);
+        let scope = self.scope.of(&check_marker, &self.tokens).await?;
+        let check_marker = (check_marker, scope);
         let Self { has_pieces, imported, .. } = self;
         Ok(Plan { producers: own.producers, route, check_marker, is_unchecked, has_pieces, imported })
     }

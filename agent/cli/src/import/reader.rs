@@ -1,7 +1,7 @@
 //! The reader thread of an import: turns the input into batches, and reports what it skips, excludes or drops.
 
 use super::source::{Selection, Source};
-use super::{dead_letters::identify, imported::Imported, kafka_keys::KafkaKeys, route::Route};
+use super::{dead_letters::identify, imported::Imported, kafka_keys::KafkaKeys, losses, route::Route};
 use crate::backlog::{Backlog, InputRecord};
 use crate::output::{CliError, Exit, Outcome};
 use quorate_protocol::api::progress::Progress;
@@ -58,6 +58,8 @@ pub(super) struct Reader<S> {
     backlog: Option<Backlog>,
     excluded: u64,
     dropped: BTreeSet<String>,
+    /// Whether fields and records that cannot be stored are only reported.
+    pub(super) allows_loss: bool,
     /// The imported streams, as far as they are known.
     pub(super) streams: BTreeSet<String>,
 }
@@ -82,6 +84,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
             backlog,
             excluded: 0,
             dropped,
+            allows_loss: false,
             streams: BTreeSet::new(),
         }
     }
@@ -108,6 +111,9 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
         while let Some(mut line) = source.next(|| self.flush())? {
             if self.is_closed {
                 return Ok(());
+            }
+            if !self.allows_loss {
+                losses::check(&line, source.number(), selection)?;
             }
             let was_verified = imported.is_verified();
             let texts = source.texts();
@@ -223,12 +229,13 @@ mod tests {
         let input: String = (0..200).map(|n| format!("{{\"unit\":1,\"f{}\":1,\"value\":1}}\n", n / 2)).collect();
         let mut warnings = Vec::new();
         let route = Route::of(&Prefixes::new("", vec![Prefix::default()]));
-        let reader = Reader::new(route, KafkaKeys::default(), usize::MAX, None, |message| {
+        let mut reader = Reader::new(route, KafkaKeys::default(), usize::MAX, None, |message| {
             if let Message::Warning(_, text) = message {
                 warnings.push(text);
             }
             true
         });
+        reader.allows_loss = true;
         reader.run(Source::new(input.as_bytes()), &Selection(None), Imported::default(), true);
         assert!(warnings[0].contains("line 1 on") && warnings[0].contains(r#": "unit", "f0";"#), "{}", warnings[0]);
         assert!(warnings[1].contains("line 3 on") && warnings[1].contains(r#": "f1";"#), "{}", warnings[1]);

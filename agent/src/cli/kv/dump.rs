@@ -53,7 +53,7 @@ pub(super) struct Dump {
     /// Whether a response of etcd has several keys and no value.
     lacks_values: bool,
     /// Whether the input has any JSON. A command that fails in a pipeline writes none.
-    has_json: bool,
+    pub(super) has_json: bool,
 }
 
 impl Dump {
@@ -85,15 +85,13 @@ impl Dump {
         }
     }
 
-    /// Returns the code and message of a warning for each thing that the import cannot preserve.
-    pub(super) fn warnings(&self) -> Vec<(&'static str, String)> {
-        let leased = format!("dropped the etcd lease of {}; without one, a key does not expire", keys(self.leased));
-        let flagged = format!("dropped the Consul flags of {}", keys(self.flagged));
+    /// Returns the code and the message of a warning for each thing that the import cannot preserve.
+    pub(super) fn losses(&self) -> Vec<(&'static str, String)> {
+        let leased = format!("the etcd lease of {} is dropped; without one, a key does not expire", keys(self.leased));
+        let flagged = format!("the Consul flags of {} are dropped", keys(self.flagged));
         let partial = "etcd has more keys than the input; dump them without --limit and --count-only";
         let empty = "all values from etcd are empty; if they should not be, dump the keys without --keys-only";
-        let blank = "the input is empty: either there were no keys to export, or the command that wrote it failed";
         let all = [
-            (!self.has_json, "incomplete", blank.into()),
             (self.leased > 0, "dropped_fields", leased),
             (self.flagged > 0, "dropped_fields", flagged),
             (self.is_partial, "incomplete", partial.into()),
@@ -323,20 +321,20 @@ mod tests {
         let dump = Dump::read(EXPORTED.as_bytes()).unwrap();
         assert_eq!(pairs(&dump), [("a", &br#"{"x": 1.0}"#[..]), ("b", b"\xff\0"), ("c", b"null")]);
         assert_eq!((dump.entries["a"].ttl, dump.entries["b"].ttl), (None, Some(Duration::from_secs(30))));
-        assert_eq!((dump.bytes, dump.warnings()), (3 * 65 + 10 + 2 + 4, vec![]));
+        assert_eq!((dump.bytes, dump.losses()), (3 * 65 + 10 + 2 + 4, vec![]));
     }
 
     #[test]
     fn consul_and_etcd_dumps_are_decoded_with_warnings() {
         let consul = Dump::read(CONSUL.as_bytes()).unwrap();
         assert_eq!(pairs(&consul), [("dir/", &b""[..]), ("dir/a", b"blue"), ("dir/b", b"")]);
-        assert_eq!(consul.warnings(), [("dropped_fields", "dropped the Consul flags of 1 key".into())]);
+        assert_eq!(consul.losses(), [("dropped_fields", "the Consul flags of 1 key are dropped".into())]);
         let etcd = Dump::read(ETCD.as_bytes()).unwrap();
         assert_eq!(pairs(&etcd), [("a", &b""[..]), ("é", b"\xff")]);
-        assert_matches!(&etcd.warnings()[..], [("dropped_fields", text)] if text.contains("lease of 1 key"));
+        assert_matches!(&etcd.losses()[..], [("dropped_fields", text)] if text.contains("lease of 1 key"));
         for partial in [r#"{"header":{},"count":3}"#, r#"{"kvs":[{"key":"YQ=="},{"key":"Yg=="}]}"#, r#"{"more":true}"#]
         {
-            assert_matches!(Dump::read(partial.as_bytes()).unwrap().warnings()[..], [("incomplete", _)], "{partial}");
+            assert_matches!(Dump::read(partial.as_bytes()).unwrap().losses()[..], [("incomplete", _)], "{partial}");
         }
     }
 
@@ -352,7 +350,7 @@ mod tests {
         for empty in ["", "\u{feff}", "[]\n", r#"{"header":{"revision":1}}"#, r#"{"header":{},"kvs":null}"#] {
             let dump = Dump::read(empty.as_bytes()).unwrap();
             assert!(dump.entries.is_empty(), "{empty}");
-            assert_eq!(dump.warnings().is_empty(), empty.contains(['[', '{']), "{empty}");
+            assert_eq!(dump.has_json, empty.contains(['[', '{']), "{empty}");
         }
     }
 

@@ -34,6 +34,9 @@ pub(super) struct ImportArgs {
     /// The file to read; - for standard input. Its keys are overwritten, and other keys stay
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
+    /// Drop etcd's leases and Consul's flags, and accept a dump of etcd that seems to lack keys or values
+    #[arg(long)]
+    allow_loss: bool,
 }
 
 pub(super) async fn run(target: Target<'_>, args: &ImportArgs, ui: &Ui) -> Result<(), CliError> {
@@ -45,7 +48,17 @@ pub(super) async fn run(target: Target<'_>, args: &ImportArgs, ui: &Ui) -> Resul
         let file = file.map_err(|error| input_error(format!("cannot read {name} ({error})"), "check the path"))?;
         Dump::read(file).map_err(|error| CliError { message: format!("{name}: {}", error.message), ..error })?
     };
-    let (total, warnings) = (dump.entries.len() as u64, dump.warnings());
+    let (total, mut warnings) = (dump.entries.len() as u64, dump.losses());
+    if !warnings.is_empty() && !args.allow_loss {
+        let losses = Vec::from_iter(warnings.iter().map(|(_, what)| what.as_str())).join("; and ");
+        let error =
+            input_error(format!("the keys cannot be imported whole: {losses}"), "accept that with --allow-loss");
+        return Err(CliError { exit: Exit::Refused, ..error });
+    }
+    if !dump.has_json {
+        let what = "the input is empty: either there were no keys to export, or the command that wrote it failed";
+        warnings.push(("incomplete", what.into()));
+    }
     let imported = target.with_client(async |client| {
         let kv = client.kv(target.store);
         let phases = plan(client, &kv, target.store, dump).await?;
