@@ -182,6 +182,12 @@ mutants! {
     // Deliberate bugs in idempotent and conditional appends.
     /// The leader does not check whether a retried append is already in the log.
     RetryNotRecognised,
+    /// Each agent's certificate has a scope of its own for idempotency keys.
+    IdScopeNotShared,
+    /// The leader ignores the idempotency keys that a caller has stored before the scope was shared.
+    FormerIdScopeIgnored,
+    /// The leader takes every append with a known idempotency key for a retry.
+    ReusedIdAcknowledged,
     /// A checkpoint (a saved copy of the state machine) omits the idempotency keys.
     CheckpointWithoutIds,
     /// A client can still commit a consumer's read offset after another client has taken over that consumer.

@@ -204,16 +204,15 @@ async fn append(global: &Global, mut args: AppendArgs, ui: &Ui) -> Result<(), Cl
     }
     let record = if args.tombstone { record.into_tombstone() } else { record };
     record.check(0).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
-    let client =
-        if args.id.is_some() { find::client_with_ids(global, ui)? } else { find::client(global, AgentTarget::Any)? };
-    let format = LineFormat { template: record, key_separator: args.key_separator.clone() };
+    let client = find::client(global, AgentTarget::Any)?;
+    let mut format = LineFormat { template: record, key_separator: args.key_separator.clone() };
     match args.target.resolve(&client, ui).await.map_err(|error| error.outcome(Outcome::NotApplied))? {
         Logs::One(log) => {
             let (target, stream) = (args.target.clone(), Some(args.stream.clone()).filter(|it| it != STREAM_DEFAULT));
             checking_stream(&log, (&target, stream.as_deref()), ui, append_to_log(&log, args, values, format, ui))
                 .await?;
         }
-        Logs::Topic(shards) => match choose_shard(&shards, &args, &values)? {
+        Logs::Topic(shards) => match route(&shards, &args, &values, &mut format.template).await? {
             Some(shard) => append_to_log(&shard, args, values, format, ui).await?,
             None => topic::append(shards.topic(), format, args.id.as_deref(), ui).await?,
         },
@@ -251,6 +250,25 @@ async fn append_to_log(
         }
     }
     Ok(())
+}
+
+/// Like [`choose_shard`], but a tombstone goes to the shard that holds its key, which may change `record`.
+async fn route(
+    shards: &Shards,
+    args: &AppendArgs,
+    values: &Values,
+    record: &mut Record,
+) -> Result<Option<Client>, CliError> {
+    if matches!(values, Values::One(value) if value.is_empty()) && shards.only().is_none() {
+        let rerouted = shards.topic().route_tombstone(record).await;
+        if let Some((index, tombstone)) =
+            rerouted.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?
+        {
+            *record = tombstone;
+            return Ok(Some(shards.topic().shards()[index].clone()));
+        }
+    }
+    choose_shard(shards, args, values)
 }
 
 /// Returns the shard that gets all records, or `None` if the lines of stdin go to several shards.

@@ -6,6 +6,7 @@ use super::new_file::{self, NewFile};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::record::RecordObject;
 use super::shards::{Shards, in_shard, of_shard};
+use super::tail::{explain_read_error, read_level};
 use super::target::{Logs, Target};
 use super::{Global, find, left_out};
 use clap::Args;
@@ -16,11 +17,14 @@ use quorate_gateway::json::partition::Partition;
 use quorate_protocol::hints;
 use quorate_protocol::limits::{Illegal, is_reserved_stream};
 use quorate_protocol::offsets::{self, LogPosition};
-use quorate_protocol::streams::StreamsRequest;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long an export that needs no quorum waits for one.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Arguments of `quorate export`.
 #[derive(Debug, Args)]
@@ -35,9 +39,13 @@ pub struct ExportArgs {
     /// Only records of this stream. Streams that begin with $, and those of state machines, are exported only if they are named here
     #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM", value_parser = stream)]
     stream: Option<String>,
-    /// Only records with this key; with --topic, only its shard is read
+    /// Only records with this key
     #[arg(long, value_name = "KEY", value_parser = key)]
     key: Option<String>,
+    /// Read consistency, as for `quorate tail`: linear (all acknowledged records), committed or after=OFFSET
+    // It has no environment variable, because one that is meant for `tail` must not make an export incomplete.
+    #[arg(long, value_name = "LEVEL", default_value = "linear", value_parser = read_level)]
+    read: ReadLevel,
     #[command(flatten)]
     target: Target,
 }
@@ -86,9 +94,8 @@ async fn run_export(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(), C
             }
         }
         Logs::Topic(mut shards) => {
-            shards.select_key(args.key.as_deref(), ui);
-            merge::check_range(&shards, &args.range(ReadLevel::Committed))?;
-            left_out::warn_of_kafka_key(shards.topic(), args.key.as_deref(), ui).await;
+            shards.select_key(&args.range(args.read), ui).await?;
+            merge::check_range(&shards, &args.range(args.read))?;
             match shards.only() {
                 Some(shard) => export_log(shard, &mut output).await?,
                 None => export_shards(&shards, &mut output).await?,
@@ -179,23 +186,33 @@ struct Selection {
 }
 
 impl Selection {
-    async fn read(client: &Client, args: &ExportArgs, ui: &Ui) -> Result<Self, ClientError> {
-        let read = read_level(client, ui).await?;
-        // Only a quorum can list the machines. Without one, the export has been reported as incomplete, or the log is
-        // empty.
-        let machines = match (&args.stream, read) {
-            (None, ReadLevel::After(_)) => MachineStreams::read(client).await?,
-            _ => MachineStreams::default(),
+    async fn read(client: &Client, args: &ExportArgs, ui: &Ui) -> Result<Self, CliError> {
+        let (read, machines) = match Self::confirm(client, args).await {
+            Ok(confirmed) => confirmed,
+            Err(error) if args.read != ReadLevel::Linear && error.is_temporary() => {
+                let what = format!("the export may lack acknowledged records{}", of_shard(client));
+                ui.warn("incomplete", &format!("{what}, because no quorum confirms the end ({})", error.what()));
+                (args.read, MachineStreams::default())
+            }
+            Err(error) => return Err(explain_read_error(client, args.read, error).await),
         };
         Ok(Self { from: args.range(read), machines, partition: Partition::of(client) })
     }
 
-    /// Returns a test for the streams that are left out, or `None` if the log has no such stream.
-    async fn omitted_streams(&self, client: &Client) -> Option<Box<last::StreamPredicate<'_>>> {
-        if self.from.stream.is_some() || (self.machines.is_empty() && !has_reserved_streams(client).await) {
-            return None;
-        }
-        Some(Box::new(|stream: &str| is_reserved_stream(stream) || self.machines.contains(stream)))
+    /// Asks the quorum for the end of the log, and for its state machines. Returns the level at which to read.
+    async fn confirm(client: &Client, args: &ExportArgs) -> Result<(ReadLevel, MachineStreams), ClientError> {
+        let is_linear = args.read == ReadLevel::Linear;
+        let client = if is_linear { client.clone() } else { client.with_timeout(client.timeout().min(QUORUM_TIMEOUT)) };
+        // `ReadLevel::Linear` would need another confirmation if the export fails over to another agent.
+        let confirmed = client.barrier().await?.checked_sub(1).map_or(ReadLevel::Committed, ReadLevel::After);
+        let machines =
+            if args.stream.is_none() { MachineStreams::read(&client).await? } else { MachineStreams::default() };
+        Ok((if let ReadLevel::After(_) = args.read { args.read } else { confirmed }, machines))
+    }
+
+    /// Returns a test for the streams of state machines, or `None` if none is left out.
+    fn omitted_streams(&self) -> Option<Box<last::StreamPredicate<'_>>> {
+        if self.machines.is_empty() { None } else { Some(Box::new(|stream: &str| self.machines.contains(stream))) }
     }
 }
 
@@ -213,20 +230,20 @@ fn note_future_start(start: Start, ui: &Ui) {
 
 /// Exports one log. `-o` selects records as it does for `tail`.
 async fn export_log(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let selection = Selection::read(client, output.args, output.ui).await.map_err(read_error)?;
+    let selection = Selection::read(client, output.args, output.ui).await?;
     let mut from = selection.from.clone();
     note_future_start(from.start, output.ui);
     match from.start {
         Start::Offset(first) if from.until.is_some_and(|until| first >= until) => return Ok(()),
         Start::BeforeEnd(n) => {
-            let (is_omitted, all) = (selection.omitted_streams(client).await, RecordFilter::default());
+            let (is_omitted, all) = (selection.omitted_streams(), RecordFilter::default());
             let last = last::offset_range_without(client, (&from, &all), is_omitted.as_deref(), n).await;
             let last = last.map_err(read_error)?;
             (from.start, from.until) = (Start::Offset(last.from), Some(last.end));
         }
         _ => {}
     }
-    let mut tail = last::client_for(client, selection.from.start).tail(from);
+    let mut tail = last::client_for(client, selection.from.start).tail_only(from, RecordFilter::with_internal());
     while let Some(item) = tail.next().await.transpose().map_err(read_error)? {
         output.write(&item, &selection)?;
     }
@@ -239,9 +256,9 @@ async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), C
     note_future_start(args.offset.start, ui);
     let newest = if let Start::BeforeEnd(n) = args.offset.start { Some(Newest::new(n)) } else { None };
     let select = async |shard: &Client| {
-        let selection = Selection::read(shard, args, ui).await.map_err(read_error)?;
+        let selection = Selection::read(shard, args, ui).await?;
         let Some(newest) = &newest else { return Ok((selection, 0)) };
-        let is_omitted = selection.omitted_streams(shard).await;
+        let is_omitted = selection.omitted_streams();
         let end = newest.read(shard, (&selection.from, &RecordFilter::default()), is_omitted.as_deref()).await;
         drop(is_omitted);
         Ok((selection, end.map_err(read_error)?))
@@ -256,7 +273,7 @@ async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), C
         ranges.extend(from.map(|from| (last::client_for(&shard, args.offset.start), from)));
         selection_of.insert(number, selection);
     }
-    let mut merged = Merge::new(ranges, &RecordFilter::default());
+    let mut merged = Merge::new(ranges, &RecordFilter::with_internal());
     while let Some(item) = merged.next().await {
         let item = item.map_err(|(shard, error)| in_shard(shard, read_error(error)))?;
         let unknown =
@@ -264,37 +281,6 @@ async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), C
         output.write(&item, selection_of.get(&item.shard).ok_or_else(unknown).map_err(read_error)?)?;
     }
     Ok(())
-}
-
-/// Returns a read level that includes every acknowledged record. If no quorum confirms the end of the log, warns and
-/// falls back to the records that the agent knows to be committed.
-async fn read_level(client: &Client, ui: &Ui) -> Result<ReadLevel, ClientError> {
-    match client.barrier().await {
-        // Use `ReadLevel::After` with the offset that the quorum has just confirmed. `ReadLevel::Linear` would need
-        // another confirmation if the export fails over to another agent.
-        Ok(next) => Ok(next.checked_sub(1).map_or(ReadLevel::Committed, ReadLevel::After)),
-        Err(error) if error.is_temporary() && !matches!(error, ClientError::Unreachable { .. }) => {
-            let name = client.status().await?.name;
-            let (shard, of_shard) = (client.shard_number(), of_shard(client));
-            let hint = hints::for_shard("repeat it when `quorate status` shows a leader", shard);
-            let what = format!(
-                "the export may lack acknowledged records{of_shard}: it has only those that {name} knows to be committed"
-            );
-            ui.warn("incomplete", &format!("{what} ({}); {hint}", error.what()));
-            Ok(ReadLevel::Committed)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Returns whether the log may have records of the key-value store. Without them, the last records need no search.
-async fn has_reserved_streams(client: &Client) -> bool {
-    // A team reads the records of its keys, although the stream of their store is not listed for it.
-    if client.team().is_some() {
-        return true;
-    }
-    let request = StreamsRequest { prefix: "$".into(), limit: 1, ..StreamsRequest::default() };
-    !client.streams(&request).await.is_ok_and(|streams| streams.is_empty())
 }
 
 fn write_error(error: io::Error) -> CliError {

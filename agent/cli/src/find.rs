@@ -4,7 +4,7 @@
 //! Each local agent publishes its address and the path of its identity files in a descriptor file. That path is used
 //! only if the descriptor file is in this user's private directory.
 
-use super::output::{CliError, Exit, Outcome, Ui};
+use super::output::{CliError, Exit, Outcome};
 use super::{Global, renewal, starting};
 use quorate_certs::{CertsError, Identity};
 use quorate_client::client::{Class, Client, ClientError, ConnectOptions, Repeat};
@@ -130,25 +130,6 @@ fn wait_for_local_agents(global: &Global, is_target: impl Fn(&Descriptor) -> boo
 pub fn client(global: &Global, target: AgentTarget) -> Result<Client, CliError> {
     let started_at = Instant::now();
     client_for_route(route(global, target)?, global, target, started_at)
-}
-
-/// Creates a client for a command that uses idempotency keys.
-///
-/// Warns if the command borrows its certificate from one of several local agents. Idempotency keys are scoped to the
-/// name in the certificate. A retry might borrow another agent's certificate, and would then not be deduplicated.
-pub fn client_with_ids(global: &Global, ui: &Ui) -> Result<Client, CliError> {
-    let started_at = Instant::now();
-    let route = route(global, AgentTarget::Any)?;
-    let cluster = route.identity.cluster().to_string();
-    let is_other = |agent: &Descriptor| agent.cluster == cluster && agent.certs != route.certs;
-    if global.certs.is_none() && descriptor::find().alive.iter().any(is_other) {
-        let name = route.identity.subject().name();
-        let what =
-            format!("ids belong to the name {name}, whose certificate is borrowed from one of several local agents");
-        let next = "a retry with another agent's certificate appends duplicates; give the same --certs DIR each time";
-        ui.warn("borrowed_certificate", &format!("{what}: {next}"));
-    }
-    client_for_route(route, global, AgentTarget::Any, started_at)
 }
 
 fn client_for_route(

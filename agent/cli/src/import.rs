@@ -137,7 +137,7 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
     }
     // A pipe is refused only at its first Kafka key, and a file may gain one. The next run must refuse it too.
     if kafka_keys.must_stay {
-        destination.resume(&check_marker).await?;
+        destination.resume(&check_marker.0, check_marker.1).await?;
     }
     let mut importer = Importer {
         destination: &destination,

@@ -1,42 +1,27 @@
-//! Warns when a command leaves out topics, or records of a topic, that the user may expect it to cover.
+//! Warns when a command leaves out topics that the user may expect it to cover.
 
 use super::output::{CliError, Ui};
 use super::target::Target;
-use quorate_client::client::{Client, RecordFilter, TailFrom, Topic};
+use quorate_client::client::Client;
 use quorate_protocol::topics::{TopicInfo, TopicState, check_topic_name};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The longest time by which the check of a stream's name or of a key delays a command.
+/// The longest time by which the check of a stream's name delays a command.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn names(topics: Vec<TopicInfo>) -> Vec<String> {
     topics.into_iter().filter(|topic| topic.state != TopicState::Deleting).map(|topic| topic.name).collect()
 }
 
-/// Warns if there are topics, and returns their names. `what` is the start of a sentence that "these topics" completes.
-pub async fn warn_of_topics(client: &Client, what: &str, next: &str, ui: &Ui) -> Vec<String> {
+/// Warns if there are topics. `what` is the start of a sentence that "these topics" completes.
+pub async fn warn_of_topics(client: &Client, what: &str, next: &str, ui: &Ui) {
     match client.topics().await.map(names) {
-        Ok(names) if names.is_empty() => names,
-        Ok(names) => {
-            ui.warn("topics_left_out", &format!("{what} these topics: {}; {next}", names.join(", ")));
-            names
-        }
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => ui.warn("topics_left_out", &format!("{what} these topics: {}; {next}", names.join(", "))),
         Err(error) => {
             ui.warn("topics_left_out", &format!("{what} topics, if there are any ({}); {next}", error.what()));
-            Vec::new()
         }
-    }
-}
-
-/// Warns if a Kafka producer has written `key` to `topic`. A read by key does not find such records.
-pub(crate) async fn warn_of_kafka_key(topic: &Topic, key: Option<&str>, ui: &Ui) {
-    let Some(key) = key.filter(|_| topic.shards().len() > 1) else { return };
-    let only = RecordFilter::new(None, None, vec![(quorate_protocol::record::kafka::KEY.into(), key.into())]);
-    let search = async |log: &Client| log.tail_only(TailFrom::default(), only.clone()).next().await;
-    let found = super::shards::join_all(topic.shards().iter().map(|log| timeout(NAME_TIMEOUT, search(log)))).await;
-    if found.iter().any(|found| matches!(found, Ok(Some(Ok(_))) | Err(_))) {
-        ui.warn("kafka_keys", "--key does not find the records of Kafka producers; `tail -H kafka.key=KEY` does");
     }
 }
 

@@ -95,7 +95,7 @@ impl Merge {
 pub(crate) fn check_range(shards: &Shards, from: &TailFrom) -> Result<(), CliError> {
     let position = LogPosition { start: from.start, until: from.until };
     if matches!(from.read, ReadLevel::After(_)) && shards.only().is_none() {
-        let hint = "choose it with --shard N or --key KEY, or use --read linear";
+        let hint = "choose it with --shard N or --key KEY, or omit --read";
         return Err(CliError::new(Exit::Usage, "--read after= needs the one shard that has this offset", hint));
     }
     shards.check_position(position)

@@ -3,7 +3,9 @@
 
 use super::output::Ui;
 use super::shards::join_all;
-use quorate_client::client::{Client, ClientError, Code, Failure, InputRoute, ReadLevel, Resumed, Start, TailFrom};
+use quorate_client::client::{
+    Client, ClientError, Code, Failure, InputRoute, Item, ReadLevel, Resumed, Start, TailFrom,
+};
 use quorate_protocol::api::progress::{ProducerState, Progress};
 
 /// The part of an input that earlier runs appended.
@@ -105,12 +107,14 @@ pub(crate) async fn warn_skipped(logs: &[Client], ui: &Ui, what: &str, parts: &[
 }
 
 async fn is_deleted(client: &Client, offset: u64) -> bool {
+    record_at(client, offset).await.is_ok_and(|record| record.is_none())
+}
+
+/// Reads the record at `offset`. Returns `None` if it was deleted, or if its stream's retention policy hides it.
+pub(crate) async fn record_at(client: &Client, offset: u64) -> Result<Option<Item>, ClientError> {
     let (start, until) = (Start::Offset(offset), Some(offset + 1));
     match client.tail(TailFrom { start, until, read: ReadLevel::Linear, ..TailFrom::default() }).next().await {
-        // The read returned neither a record nor an error, which means that the stream's retention policy hides the
-        // record.
-        None => true,
-        Some(Err(ClientError::Trimmed { .. } | ClientError::Failed(Failure { code: Code::NotFound, .. }))) => true,
-        Some(_) => false,
+        Some(Err(ClientError::Trimmed { .. } | ClientError::Failed(Failure { code: Code::NotFound, .. }))) => Ok(None),
+        read => read.transpose(),
     }
 }

@@ -4,6 +4,7 @@
 use super::output::{CliError, Exit, Outcome, Ui};
 use super::table::table;
 use quorate_client::client::{Client, Start, Topic};
+use quorate_client::client::{ReadLevel, TailFrom};
 use quorate_protocol::hints;
 use quorate_protocol::offsets::LogPosition;
 use serde::Serialize;
@@ -37,13 +38,32 @@ impl Shards {
         found.map(|shard| self.selected = vec![shard]).is_some()
     }
 
-    /// Selects only the shard of `key`, unless one shard is selected already. An empty key belongs to no shard.
-    pub(crate) fn select_key(&mut self, key: Option<&str>, ui: &Ui) {
-        if let Some(key) = key.filter(|key| !key.is_empty())
-            && self.select(self.topic.of_key(key).shard_number())
-        {
-            ui.set_shard(self.selected[0].shard_number());
+    /// Selects only the shard of the key that `from` reads, unless one shard is selected already, or Kafka's producers
+    /// have put the key into others. An empty key belongs to no shard.
+    pub(crate) async fn select_key(&mut self, from: &TailFrom, ui: &Ui) -> Result<(), CliError> {
+        let Some(key) = from.key.as_deref().filter(|key| !key.is_empty() && self.only().is_none()) else {
+            return Ok(());
+        };
+        let has_offset = matches!(from.start, Start::Offset(_) | Start::AfterFirst(_))
+            || from.until.is_some()
+            || matches!(from.read, ReadLevel::After(_));
+        // A reader that follows the topic must also get the records that those producers have yet to write.
+        if from.follow && !has_offset {
+            return Ok(());
         }
+        let elsewhere = self.topic.has_key_elsewhere(key, from.stream.as_deref(), from.read).await;
+        let own = self.topic.of_key(key).shard_number();
+        let unknown = |error| CliError {
+            hint: format!("any shard may have the key; try again, or read only its usual one with --shard {own}"),
+            ..crate::find::error(error, false)
+        };
+        if !elsewhere.map_err(unknown)? && self.select(own) {
+            ui.set_shard(own);
+        } else if has_offset {
+            let what = "each shard has its own offsets, and Kafka's producers have put this key into another shard";
+            return Err(CliError::new(Exit::Usage, what, "choose one with --shard N, or start at a time"));
+        }
+        Ok(())
     }
 
     /// Returns the shard if exactly one is selected.

@@ -6,7 +6,7 @@ mod print;
 mod printer;
 
 use super::find::{self, AgentTarget};
-use super::left_out::{checking_stream, warn_of_kafka_key};
+use super::left_out::checking_stream;
 use super::merge::{self, Merge};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::shards::{Shards, of_shard};
@@ -61,10 +61,10 @@ pub struct TailArgs {
     /// Stop after this many records
     #[arg(short = 'n', long, env = "QUORATE_NUMBER", value_name = "N")]
     number: Option<u64>,
-    /// Only records of this stream
+    /// Only records of this stream. Internal streams, which begin with $, are read only if they are named here
     #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM")]
     stream: Option<String>,
-    /// Only records with this key; with --topic, only its shard is read
+    /// Only records with this key
     #[arg(long, env = "QUORATE_KEY", value_name = "KEY")]
     key: Option<String>,
     // The next three flags have no environment variables, because values exported for `append` must not filter reads.
@@ -78,9 +78,9 @@ pub struct TailArgs {
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     correlation: Option<String>,
     /// Read consistency: committed (what the agent knows to be committed), linear (all records acknowledged before this
-    /// command) or after=OFFSET (wait until that offset can be read)
-    #[arg(long, env = "QUORATE_READ", value_name = "LEVEL", default_value = "committed", value_parser = read_level)]
-    read: ReadLevel,
+    /// command) or after=OFFSET (wait until that offset can be read) [default: linear, and committed with --follow]
+    #[arg(long, env = "QUORATE_READ", value_name = "LEVEL", value_parser = read_level)]
+    read: Option<ReadLevel>,
     /// For scripts: the format of each record, such as '%offset\t%key\t%{value:escaped}\n' or '%value\n'
     ///
     /// The fields are %offset %time %stream %seq %key %type %value %correlation_id %causation_id %term %lamport %shard
@@ -109,25 +109,31 @@ async fn tail(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(), CliError>
     args.stream.as_deref().map_or(Ok(()), check_readable_stream).map_err(illegal)?;
     args.key.as_deref().map_or(Ok(()), check_key).map_err(illegal)?;
     let LogPosition { start, until } = args.offset;
-    // A bounded range has nothing to follow, and an empty range needs no agent.
-    let follow = args.follow && until.is_none();
+    let follow = args.follows();
+    // An empty range needs no agent.
     if args.number == Some(0) || until.is_some_and(|until| matches!(start, Start::Offset(from) if from >= until)) {
         return Ok(());
     }
     let client = args.spread.apply(find::client(global, AgentTarget::Any)?);
-    let from =
-        TailFrom { start, until, follow, stream: args.stream.clone(), key: args.key.clone(), read: args.read, hops: 0 };
+    let from = TailFrom {
+        start,
+        until,
+        follow,
+        stream: args.stream.clone(),
+        key: args.key.clone(),
+        read: args.read_level(),
+        hops: 0,
+    };
     let read = async {
         match args.target.resolve(&client, ui).await? {
             Logs::One(log) => print_log(&log, from, args, ui).await,
             Logs::Topic(mut shards) => {
-                shards.select_key(args.key.as_deref(), ui);
+                shards.select_key(&from, ui).await?;
                 merge::check_range(&shards, &from)?;
-                let print = async || match shards.only() {
-                    Some(shard) => print_log(shard, from.clone(), args, ui).await,
+                match shards.only() {
+                    Some(shard) => print_log(shard, from, args, ui).await,
                     None => print_shards(&shards, &from, args, ui).await,
-                };
-                tokio::join!(print(), warn_of_kafka_key(shards.topic(), args.key.as_deref(), ui)).0
+                }
             }
         }
     };
@@ -141,13 +147,22 @@ async fn tail(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(), CliError>
 }
 
 impl TailArgs {
+    /// A bounded range has nothing to follow.
+    fn follows(&self) -> bool {
+        self.follow && self.offset.until.is_none()
+    }
+
+    fn read_level(&self) -> ReadLevel {
+        self.read.unwrap_or_default().resolve(self.follows())
+    }
+
     fn filter(&self) -> RecordFilter {
         RecordFilter::new(self.r#type.clone(), self.correlation.clone(), self.header.clone())
     }
 
     /// Returns whether the output ends with the last record that the agent knows, which may not be the last one.
     fn ends_where_the_agent_does(&self) -> bool {
-        self.read == ReadLevel::Committed && self.offset.until.is_none()
+        self.read_level() == ReadLevel::Committed && self.offset.until.is_none()
     }
 
     fn printer<'a>(&'a self, ui: &'a Ui) -> Printer<'a> {
@@ -159,7 +174,7 @@ async fn print_log(client: &Client, mut from: TailFrom, args: &TailArgs, ui: &Ui
     match print(client, &mut from, args, ui).await {
         Ok(()) => Ok(()),
         Err(TailError::Output(error)) => Err(error),
-        Err(TailError::Read(error)) => Err(explain_read_error(client, args.read, error).await),
+        Err(TailError::Read(error)) => Err(explain_read_error(client, args.read_level(), error).await),
     }
 }
 
@@ -172,7 +187,10 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
     let ends = shards.each(async |shard| {
         shard.prefer_majority().await.map_err(|error| find::error(error, false))?;
         let Some(newest) = &newest else { return Ok(0) };
-        newest.read(shard, (from, &only), None).await.map_err(|error| find::error(error, false))
+        match newest.read(shard, (from, &only), None).await {
+            Ok(end) => Ok(end),
+            Err(error) => Err(explain_read_error(shard, from.read, error).await),
+        }
     });
     let (ends, mut failures) = ends.await.into_parts();
     if from.follow && !failures.is_empty() {
@@ -209,7 +227,7 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
             }
             Some(Err((number, error))) => {
                 let Some((shard, _)) = ends.iter().find(|(shard, _)| shard.shard_number() == number) else { continue };
-                failures.push(number, explain_read_error(shard, args.read, error).await);
+                failures.push(number, explain_read_error(shard, args.read_level(), error).await);
                 if from.follow {
                     break;
                 }
@@ -218,7 +236,10 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
         }
     }
     ui.flush()?;
-    if !from.follow && (begun.elapsed() > SLOW_READ || remaining > 0 && args.ends_where_the_agent_does()) {
+    if !from.follow
+        && from.read != ReadLevel::Linear
+        && (begun.elapsed() > SLOW_READ || remaining > 0 && args.ends_where_the_agent_does())
+    {
         let check = async |shard: &Client| {
             if !failures.contains(shard.shard_number()) {
                 warn_if_leaderless(shard, ui).await;
@@ -270,13 +291,17 @@ impl From<CliError> for TailError {
 
 /// Converts a read error into a CLI error. After a timeout, this function looks for the cause in the agent's status.
 /// The agent cannot report the cause in time by itself, because it does not know the reader's deadline.
-async fn explain_read_error(client: &Client, read: ReadLevel, error: ClientError) -> CliError {
+pub(crate) async fn explain_read_error(client: &Client, read: ReadLevel, error: ClientError) -> CliError {
     if matches!(error, ClientError::Conflict { .. }) {
         let hint = "its offsets may refer to different records: choose a new start with -o, such as a time".into();
         return CliError { hint, ..find::error(error, false) };
     }
     let timed_out = matches!(error, ClientError::TimedOut { .. }) && read != ReadLevel::Committed;
-    let cli_error = find::error(error, false);
+    let next = "retry later, or accept what the agent knows to be committed with --read committed";
+    let mut cli_error = find::error(error, false);
+    if read == ReadLevel::Linear && cli_error.exit == Exit::NoQuorum {
+        cli_error.hint = next.into();
+    }
     let status = if timed_out { timeout(SLOW_READ, client.status()).await.ok().and_then(Result::ok) } else { None };
     let why = match (read, status) {
         (_, Some(status)) if status.leader.is_none() => "the end of the log is not known without a leader".to_owned(),
@@ -285,7 +310,6 @@ async fn explain_read_error(client: &Client, read: ReadLevel, error: ClientError
         }
         _ => return cli_error,
     };
-    let next = "retry later, or omit --read to read the records that are known to be committed";
     CliError { message: format!("not read in time ({why})"), hint: next.into(), ..cli_error }
 }
 
@@ -326,7 +350,8 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
         remaining -= 1;
     }
     ui.flush()?;
-    if remaining > 0 && (waited > Some(SLOW_READ) || args.ends_where_the_agent_does()) {
+    if remaining > 0 && from.read != ReadLevel::Linear && (waited > Some(SLOW_READ) || args.ends_where_the_agent_does())
+    {
         warn_if_leaderless(client, ui).await;
     }
     Ok(())

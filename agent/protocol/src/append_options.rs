@@ -5,6 +5,10 @@ use crate::api::{Code, Effect, Failure};
 use crate::consumers::Commit;
 use serde::{Deserialize, Serialize};
 
+/// Takes the place of the caller's name in the idempotency keys and inputs that all callers with an agent's certificate
+/// share. It is no valid name.
+pub const SHARED_SCOPE: &str = "*";
+
 /// Returns whether a request of this many `appends` was refused for a reason that may concern only some of them. The client
 /// then resends each alone, and the agent counts only those requests.
 pub fn is_resent_singly(failure: &Failure, appends: u32) -> bool {
@@ -33,13 +37,17 @@ pub struct AppendOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub merged: Option<u32>,
+    /// Whether the idempotency key belongs to the [`SHARED_SCOPE`]. The agent sets it from the certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[doc(hidden)]
+    pub is_shared: bool,
 }
 
 impl AppendOptions {
     /// Creates options with the given idempotency setting and preconditions.
     #[must_use]
     pub fn new(once: Option<Idempotency>, expect: Vec<Expect>) -> Self {
-        Self { once, expect, commit: None, progress: None, merged: None }
+        Self { once, expect, ..Self::default() }
     }
 
     /// Creates the options of a request that consists of several plain `appends`.
@@ -60,7 +68,7 @@ impl AppendOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Idempotency {
     /// Deduplicates by an idempotency key: only the first append with this key is written. Keys are scoped to the
-    /// client's name.
+    /// client's name, and all clients with an agent's certificate share one scope.
     Id {
         /// The idempotency key.
         id: String,

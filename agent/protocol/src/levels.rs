@@ -15,6 +15,13 @@ pub const FEATURE_LEVEL: u32 = 14;
 /// The lowest feature level that an agent must support, and that a log must reach before it accepts requests.
 pub const LEVEL_MIN: u32 = 13;
 
+/// From this level on, idempotency keys are stored with a fingerprint, and callers with an agent's certificate share one
+/// scope for them.
+pub const LEVEL_SHARED_IDS: u32 = 14;
+
+/// From this level on, the state says where the records of internal streams are, and whether a shard has Kafka's keys.
+pub const LEVEL_LOG_CONTENTS: u32 = 14;
+
 /// The level of a new log, and that of an agent that reports none.
 pub const LEVEL_BASE: u32 = 1;
 

@@ -19,6 +19,7 @@
 
 pub mod dead_letter;
 pub mod dedup_header;
+pub mod fingerprint;
 pub mod kafka;
 pub mod kv;
 pub mod kv_codec;
@@ -322,6 +323,18 @@ impl<'b> Outline<'b> {
     /// Returns the value of the first header called `name`, or `None` if there is none or the record is malformed.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.parts().ok()?.headers.into_iter().find(|(own, _)| *own == name).map(|(_, value)| value)
+    }
+
+    /// Returns the name and the value of each header, without validating or allocating. Ends early if one is malformed.
+    fn raw_headers(&self) -> impl Iterator<Item = (&'b [u8], &'b [u8])> + use<'b> {
+        let mut rest = self.body.get(self.lens[..5].iter().sum()..).unwrap_or_default();
+        (0..self.lens[5]).map_while(move |_| {
+            let (lens, more) = rest.split_first_chunk::<4>()?;
+            let (name, more) = more.split_at_checked(u16::from_le_bytes([lens[0], lens[1]]).into())?;
+            let (value, more) = more.split_at_checked(u16::from_le_bytes([lens[2], lens[3]]).into())?;
+            rest = more;
+            Some((name, value))
+        })
     }
 
     /// Decodes the record's fields as slices of the batch.

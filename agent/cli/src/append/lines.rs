@@ -8,9 +8,11 @@ use super::input;
 use super::pipeline::{Mode, Pipeline, StopReason};
 use super::printed::Origin;
 use crate::find;
+use crate::input_scope::InputScope;
 use crate::output::{CliError, Exit, Outcome, Ui};
-use crate::resume::{Prefix, Prefixes, warn_skipped};
+use crate::resume::{Prefix, Prefixes, record_at, warn_skipped};
 use quorate_client::client::{Client, Stopped};
+use quorate_protocol::limits::shown;
 use std::io::{self, IsTerminal};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -29,10 +31,16 @@ pub(super) async fn append(
     ui: &Ui,
 ) -> Result<(), CliError> {
     let producer = match name {
-        Some(name) => Some(client.resume(name).await.map_err(find::idempotent_error)?),
+        Some(name) => {
+            let scope = InputScope::of_single(std::slice::from_ref(client), name).await?;
+            Some(client.in_scope(scope).resume(name).await.map_err(find::idempotent_error)?)
+        }
         None => None,
     };
     let prefix = producer.as_ref().map(|producer| Prefix::from(producer.state));
+    if let Some(prefix) = &prefix {
+        check_same_target(client, prefix, &format).await?;
+    }
     let before = prefix.map_or(0, |prefix| prefix.lines);
     let mut input = read_stdin(client, format, prefix, per_batch, ui);
     let logs = std::slice::from_ref(client);
@@ -63,6 +71,26 @@ pub(super) async fn append(
         Err(failed.stopped.renumbered(failed.first_line - 1, failed.refused_line.map(|line| line - 1)))
     });
     final_result(stop_reason, written, name.is_some())
+}
+
+/// Fails if the lines in `prefix` went to another stream or key than this run's would. Their hash covers neither, so this
+/// compares the first record, as long as the caller can read that.
+pub(super) async fn check_same_target(log: &Client, prefix: &Prefix, format: &LineFormat) -> Result<(), CliError> {
+    let Some(offset) = prefix.first_offset else { return Ok(()) };
+    let first = match record_at(log, offset).await {
+        Ok(Some(item)) => item.stored.record,
+        Err(error) if error.is_temporary() => return Err(find::idempotent_error(error)),
+        Ok(None) | Err(_) => return Ok(()),
+    };
+    let what = if first.stream != format.template.stream {
+        format!("this id belongs to lines in the stream {}", shown(&first.stream))
+    } else if format.key_separator.is_none() && first.key != format.template.key {
+        format!("this id belongs to lines with the key {}", shown(&first.key))
+    } else {
+        return Ok(());
+    };
+    let hint = "nothing was appended; give each input an --id of its own";
+    Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied))
 }
 
 /// Starts reading stdin. `client` is asked for the size limit of values. `prefix` is the part that earlier runs appended.

@@ -11,6 +11,7 @@ use super::rerun::{Lines, Rerun};
 use super::tally::{FailedLog, Tally};
 use crate::backlog::InputRecord;
 use crate::find;
+use crate::input_scope::InputScope;
 use crate::output::{CliError, Exit, Outcome, Ui, thousands};
 use crate::resume::{Prefix, Prefixes, warn_skipped};
 use crate::shards::{in_shard, number_list};
@@ -81,10 +82,15 @@ impl Appender<'_> {
     /// Opens the producer `name` in every shard, and returns its writers.
     async fn resume(&mut self, name: &str, format: &LineFormat) -> Result<Vec<InputWriter>, CliError> {
         // The separator decides which shard a line belongs to.
-        let format = format!("lines {}", format.key_separator.as_deref().unwrap_or_default());
-        let producers = self.topic.resume(name, &format).await;
+        let salt = format!("lines {}", format.key_separator.as_deref().unwrap_or_default());
+        let scope = InputScope::of_single(self.topic.shards(), name).await?;
+        let producers = self.topic.resume(name, scope, &salt).await;
         let producers = producers.map_err(|error| in_shard(error.shard, find::idempotent_error(error.cause)))?;
-        self.rerun = Some(Rerun::new(Prefixes::of(name, &producers)));
+        let prefixes = Prefixes::of(name, &producers);
+        if let Some((shard, prefix)) = self.topic.shards().iter().zip(prefixes.by_log()).find(|(_, it)| it.lines > 0) {
+            lines::check_same_target(shard, prefix, format).await?;
+        }
+        self.rerun = Some(Rerun::new(prefixes));
         Ok(self.topic.shards().iter().zip(producers).map(|(shard, producer)| shard.input_writer(producer)).collect())
     }
 

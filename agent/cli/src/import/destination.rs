@@ -4,7 +4,7 @@ use crate::find::idempotent_error;
 use crate::output::CliError;
 use crate::shards::{in_shard, join_all};
 use crate::target::Logs;
-use quorate_client::client::{Client, ClientError, InputWriter, Resumed, Topic};
+use quorate_client::client::{Client, ClientError, InputWriter, ProducerScope, Resumed, Topic};
 
 /// The limit for the bytes that are buffered for all logs together, and for each of them.
 const BUFFER_BYTES: usize = 64 << 20;
@@ -46,12 +46,13 @@ impl Destination {
     }
 
     /// Opens the producer `name` in every log.
-    pub(super) async fn resume(&self, name: &str) -> Result<Vec<Resumed>, CliError> {
+    pub(super) async fn resume(&self, name: &str, scope: ProducerScope) -> Result<Vec<Resumed>, CliError> {
         match self {
-            Self::Log(log) => Ok(vec![log.resume(name).await.map_err(idempotent_error)?]),
-            Self::Topic(topic) => {
-                topic.resume(name, "import").await.map_err(|error| in_shard(error.shard, idempotent_error(error.cause)))
-            }
+            Self::Log(log) => Ok(vec![log.in_scope(scope).resume(name).await.map_err(idempotent_error)?]),
+            Self::Topic(topic) => topic
+                .resume(name, scope, "import")
+                .await
+                .map_err(|error| in_shard(error.shard, idempotent_error(error.cause))),
         }
     }
 

@@ -18,9 +18,10 @@ use super::file::{CheckedFile, Fingerprint, HEAD_RECORDS, blocking};
 use super::imported::{Imported, conflict};
 use super::route::Route;
 use super::source::{ByText, Selection, Source};
+use crate::input_scope::InputScope;
 use crate::output::{CliError, Exit, Outcome};
 use crate::resume::Prefixes;
-use quorate_client::client::Resumed;
+use quorate_client::client::{ProducerScope, Resumed};
 use quorate_protocol::api::progress::Progress;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Read;
@@ -33,7 +34,7 @@ pub(super) struct Plan {
     pub(super) producers: Vec<Resumed>,
     pub(super) route: Route,
     /// The name that a run claims before it appends, if it refuses to move Kafka's keys.
-    pub(super) check_marker: String,
+    pub(super) check_marker: (String, ProducerScope),
     /// Whether the import was begun without that check, and so may continue without it.
     pub(super) is_unchecked: bool,
     /// Whether later sections of the file were imported as separate files.
@@ -108,7 +109,9 @@ pub(super) async fn plan(
     selection: &Selection,
 ) -> Result<Plan, CliError> {
     let tokens = vec![0; destination.logs().len()];
-    let planner = Planner { destination, selection, file, tokens, has_pieces: false, imported: Imported::default() };
+    let scope = InputScope::new(destination.logs()).await?;
+    let planner =
+        Planner { destination, scope, selection, file, tokens, has_pieces: false, imported: Imported::default() };
     match (id, file) {
         (None, Some(file)) => planner.by_contents(file).await,
         (id, _) => planner.by_id(id.unwrap_or_default()).await,
@@ -117,6 +120,7 @@ pub(super) async fn plan(
 
 struct Planner<'a> {
     destination: &'a Destination,
+    scope: InputScope<'a>,
     selection: &'a Selection,
     file: Option<&'a CheckedFile>,
     /// The latest fencing token that this run has received from each log.
@@ -131,7 +135,7 @@ impl Planner<'_> {
         self.into_plan(id, own).await
     }
 
-    async fn into_plan(self, base: &str, own: Claim) -> Result<Plan, CliError> {
+    async fn into_plan(mut self, base: &str, own: Claim) -> Result<Plan, CliError> {
         let parts = self.imported.prefixes();
         let mut route = Route::of(&own.prefixes);
         route.follow(parts);
@@ -259,15 +263,14 @@ impl Planner<'_> {
     }
 
     async fn claim(&mut self, name: &str) -> Result<Claim, CliError> {
-        let producers = self.destination.resume(name).await?;
+        let scope = self.scope.of(name, &self.tokens).await?;
+        let producers = self.destination.resume(name, scope).await?;
         self.tokens = producers.iter().map(|producer| producer.token).collect();
         Ok(Claim { prefixes: Prefixes::of(name, &producers), producers })
     }
 
     /// Returns for each named producer whether any log has it.
-    async fn look_up(&self, names: &[String]) -> Result<Vec<bool>, CliError> {
-        let found = self.destination.each(async |index, log| log.look_up_producers(names, self.tokens[index]).await);
-        let by_log = found.await?;
-        Ok((0..names.len()).map(|name| by_log.iter().any(|states| states[name].is_some())).collect())
+    async fn look_up(&mut self, names: &[String]) -> Result<Vec<bool>, CliError> {
+        Ok(self.scope.locate(names, &self.tokens).await?.iter().map(Option::is_some).collect())
     }
 }

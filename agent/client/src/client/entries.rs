@@ -129,7 +129,11 @@ impl Client {
     /// Returns a tail for [`EntryTail::next_or_progress`]. It requests whole entries if the client may read them.
     #[doc(hidden)]
     pub fn records_by_entry(&self, from: TailFrom) -> EntryTail {
-        EntryTail::new(self.clone(), from, (self.team().is_some() || self.is_compacted()).then(RecordFilter::default))
+        EntryTail::new(
+            self.clone(),
+            from,
+            (self.team().is_some() || self.is_compacted()).then(RecordFilter::with_internal),
+        )
     }
 }
 
@@ -138,6 +142,7 @@ impl EntryTail {
     /// Otherwise it yields the whole entries that contain the records.
     pub(super) fn new(client: Client, mut from: TailFrom, mut filter: Option<RecordFilter>) -> Self {
         filter.iter_mut().for_each(|filter| filter.reports_base = client.is_compacted());
+        from.read = from.read.resolve(from.follow);
         // A tail that follows the log from a fixed offset eventually sees every write, so it does not need a
         // linearizable read.
         let sees_all = from.follow && matches!(from.start, Start::Offset(_));
@@ -296,7 +301,7 @@ impl EntryTail {
                 // tail would cause endless retries.
                 Ok(Step::More) => {
                     self.reset_retries();
-                    if self.returns_on_progress && self.ready.is_empty() {
+                    if self.reports_progress_now() {
                         return None;
                     }
                 }
@@ -633,6 +638,16 @@ impl EntryTail {
         Ok(None)
     }
 
+    /// Returns whether the reader of these entries leaves out the records of internal streams.
+    pub(super) fn hides_internal(&self) -> bool {
+        self.from.stream.is_none() && self.filter.as_ref().is_some_and(|filter| !filter.includes_internal)
+    }
+
+    /// Returns whether the tail returns to its caller now, to report that its position has advanced.
+    pub(super) fn reports_progress_now(&self) -> bool {
+        self.returns_on_progress && self.ready.is_empty()
+    }
+
     /// Resolves a relative start position to an offset, once. Resolving it again after a failover could give a later
     /// offset and skip records.
     async fn resolve_start(&mut self) -> Result<(), ClientError> {
@@ -642,7 +657,7 @@ impl EntryTail {
         if matches!(self.from.start, Start::End | Start::BeforeEnd(_) | Start::AfterFirst(_)) {
             let fresh = match self.from.read {
                 ReadLevel::Committed => None,
-                ReadLevel::Linear => Some(self.client.barrier().await?),
+                ReadLevel::Linear | ReadLevel::Auto => Some(self.client.barrier().await?),
                 ReadLevel::After(offset) => Some(self.client.wait_for(offset.saturating_add(1)).await?),
             };
             // Fetch the status only after the agent has caught up as far as the read level requires. Otherwise the
@@ -656,7 +671,7 @@ impl EntryTail {
             };
             self.bind(status.log_id)?;
             self.next = Some(match self.from.start {
-                Start::BeforeEnd(n) if self.filter.is_some() && self.client.is_compacted() => {
+                Start::BeforeEnd(n) if self.filter.is_some() && self.client.is_compacted() || self.hides_internal() => {
                     last::start_of_last(self.client.clone(), self.from.read, n).await?
                 }
                 Start::BeforeEnd(n) => end.saturating_sub(n).max(status.first),

@@ -1,6 +1,7 @@
 //! The item type that tails and consumers return.
 
 use super::error::ClientError;
+use quorate_protocol::limits::is_reserved_stream;
 use quorate_protocol::record::{Stored, dead_letter, decode_batch};
 use quorate_raft::wal::Entry;
 
@@ -42,6 +43,12 @@ impl Item {
     #[doc(hidden)]
     pub fn is_dead_letter(&self) -> bool {
         dead_letter::is_in(&self.stored.record, self.shard)
+    }
+
+    /// Returns whether the item belongs to an internal stream, which only the readers that name it get.
+    #[doc(hidden)]
+    pub fn is_internal(&self) -> bool {
+        is_reserved_stream(&self.stored.record.stream)
     }
 
     /// Decodes the records of an entry.

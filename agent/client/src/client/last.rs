@@ -5,6 +5,7 @@
 use crate::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom};
 use crate::mutex::lock;
 use quorate_protocol::compaction::ReadGuard;
+use quorate_protocol::streams::StreamsRequest;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::pin::Pin;
@@ -53,10 +54,11 @@ pub async fn offset_range_without(
     is_omitted: Option<&StreamPredicate<'_>>,
     n: u64,
 ) -> Result<OffsetRange, ClientError> {
-    let end = end(client, filter.read).await?;
+    let end = end(client, filter.read.resolve(filter.follow)).await?;
     let first = client.status().await?.first;
     let is_filtered = filter.stream.is_some() || filter.key.is_some() || !only.is_all() || client.team().is_some();
-    if !is_filtered && is_omitted.is_none() && !client.is_compacted() {
+    let is_dense = !is_filtered && is_omitted.is_none() && !client.is_compacted();
+    if is_dense && (only.includes_internal || !has_internal_records(client, end.saturating_sub(n)).await) {
         return Ok(OffsetRange { from: end.saturating_sub(n).max(first), end });
     }
     let (mut from, mut until, mut remaining, mut step) = (end, end, n, STEP);
@@ -69,6 +71,13 @@ pub async fn offset_range_without(
         (until, step) = (start, (step * GROWTH).min(STEP_MAX));
     }
     Ok(OffsetRange { from, end })
+}
+
+/// Returns whether an internal stream may have a record from the offset `from` on.
+async fn has_internal_records(client: &Client, from: u64) -> bool {
+    let request = StreamsRequest { prefix: "$".into(), ..StreamsRequest::default() };
+    let Ok(streams) = client.streams(&request).await else { return true };
+    streams.len() == request.page_size() as usize || streams.iter().any(|stream| !stream.ends_before(from))
 }
 
 /// Returns the offset from which the log has `n` records. The future is boxed, because a tail calls this function.

@@ -67,7 +67,7 @@ pub use access::AccessList;
 pub use append::builder::AppendBuilder;
 pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;
-pub use append::resumable::{InputWriter, Resumed};
+pub use append::resumable::{InputWriter, ProducerScope, Resumed};
 pub use class::Class;
 pub use compaction::CompactionRound;
 pub use consumer::{Consume, Consumer, ConsumerLogs, IdleConsumer};
@@ -189,6 +189,8 @@ pub struct Client {
     read_guard: ReadGuard,
     /// Whether tails prefer followers and learners to the agent of the session.
     spreads_reads: bool,
+    /// The scope in which producers are opened and looked up.
+    producer_scope: ProducerScope,
     timeout: Duration,
 }
 
@@ -293,6 +295,7 @@ impl Client {
             reads_own_writes: false,
             read_guard: ReadGuard::Undecided,
             spreads_reads: false,
+            producer_scope: ProducerScope::Own,
         }
     }
 

@@ -62,7 +62,8 @@ impl Client {
         &self,
         stream: &str,
     ) -> Pin<Box<dyn Future<Output = Result<Option<Item>, ClientError>> + Send>> {
-        let mut tail = self.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+        let mut tail =
+            self.tail(TailFrom { stream: Some(stream.into()), read: ReadLevel::Committed, ..TailFrom::default() });
         Box::pin(async move { tail.next().await.transpose() })
     }
 

@@ -41,6 +41,8 @@ impl std::fmt::Debug for Tail {
 impl Client {
     /// Returns a [`Tail`] that reads the records selected by `from`.
     ///
+    /// By default, a tail that does not follow the log has every record that was acknowledged before, or fails.
+    ///
     /// The tail fails over to another agent if the current agent fails, or stays connected but receives no entries. A
     /// tail reads only one log. It fails with [`ClientError::Conflict`] on reaching an agent whose log was restored
     /// from a backup in the meantime. A tail never skips a record. It fails with
@@ -229,8 +231,16 @@ impl RecordReader {
             if let Some(item) = self.ready.pop_front() {
                 return Some(Ok(item));
             }
-            let entry = match self.entries.next_item().await? {
-                Ok(TailItem::Entry(entry)) => entry,
+            match self.entries.next_item().await? {
+                Ok(TailItem::Entry(entry)) => {
+                    if let Err(error) = self.unpack(&entry) {
+                        // The entry cannot be decoded although its checksums are valid. Every agent therefore has the
+                        // same bytes, and a retry cannot help. End the tail rather than skip the entry.
+                        self.entries.ended = true;
+                        self.entries.ready.clear();
+                        return Some(Err(error));
+                    }
+                }
                 Ok(TailItem::Record(item)) => {
                     self.ready.push_back(*item);
                     // Also buffer the other records of the same frame, so that they count as ready.
@@ -238,16 +248,14 @@ impl RecordReader {
                         let Some(TailItem::Record(item)) = self.entries.ready.pop_front() else { break };
                         self.ready.push_back(*item);
                     }
-                    continue;
                 }
                 Err(error) => return Some(Err(error)),
-            };
-            if let Err(error) = self.unpack(&entry) {
-                // The entry cannot be decoded although its checksums are valid. Every agent therefore has the same
-                // bytes, and a retry cannot help. End the tail rather than skip the entry.
-                self.entries.ended = true;
-                self.entries.ready.clear();
-                return Some(Err(error));
+            }
+            if self.entries.hides_internal() {
+                self.ready.retain(|item| !item.is_internal());
+                if self.ready.is_empty() && self.entries.reports_progress_now() {
+                    return None;
+                }
             }
         }
     }
@@ -259,7 +267,7 @@ impl RecordReader {
             let record = &item.stored.record;
             offsets.contains(&item.offset)
                 && from.stream.as_ref().is_none_or(|stream| *stream == record.stream)
-                && from.key.as_ref().is_none_or(|key| *key == record.key)
+                && from.key.as_ref().is_none_or(|key| record.has_key(key))
                 && self.filter.takes(record)
         }));
         Ok(())

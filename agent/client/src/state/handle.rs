@@ -157,7 +157,7 @@ impl<M: StateMachine> Machine<M> {
         self.check_running()?;
         match level {
             ReadLevel::Committed => {}
-            ReadLevel::Linear => self.catch_up().await?,
+            ReadLevel::Linear | ReadLevel::Auto => self.catch_up().await?,
             ReadLevel::After(offset) => self.pass(offset).await?,
         }
         loop {

@@ -189,7 +189,7 @@ impl Problem {
             Class::Trimmed => ProblemCode::Trimmed,
             Class::Protocol => ProblemCode::Error,
             Class::ReusedId => {
-                let what = "the Idempotency-Key belongs to a write with other keys or operations";
+                let what = error.what().replacen("the id", "the Idempotency-Key", 1);
                 let problem = Self::usage(what, "give each write a key of its own");
                 return problem.with_status(StatusCode::UNPROCESSABLE_ENTITY);
             }

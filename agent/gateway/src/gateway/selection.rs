@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::cursor::{Cursor, LogTag, Position};
-use super::logs::TargetParams;
+use super::logs::{Logs, TargetParams};
 use super::problem::{Problem, ProblemCode};
 use super::query::{ReadParam, header_pairs};
 use super::quota::Quota;
@@ -70,6 +70,7 @@ impl ReadParams {
         call: &Call<P>,
         target: &TargetParams,
         resume: Option<&str>,
+        follows: bool,
     ) -> Result<Located, Problem> {
         self.stream.as_deref().map_or(Ok(()), check_readable_stream)?;
         self.key.as_deref().map_or(Ok(()), check_key)?;
@@ -82,11 +83,25 @@ impl ReadParams {
         let cursor = resume.or(self.cursor.as_deref()).map(Cursor::parse).transpose()?;
         call.check_serves_reads()?;
         let logs = call.logs(target).await?;
-        let clients =
-            key.as_deref().filter(|key| !key.is_empty()).map_or_else(|| logs.clients(), |it| vec![logs.of_key(it)]);
+        let clients = match (&logs, key.as_deref().filter(|key| !key.is_empty())) {
+            (Logs::Topic(topic, _), Some(key)) => {
+                let needs_all = match &cursor {
+                    Some(cursor) => cursor.positions.len() > 1,
+                    // Kafka's producers may yet write the key.
+                    None => follows && check_position(position, 2).is_ok() && !matches!(read, ReadLevel::After(_)),
+                };
+                let elsewhere = topic.has_key_elsewhere(key, stream.as_deref(), read);
+                if needs_all || elsewhere.await.map_err(Problem::of_read)? {
+                    logs.clients()
+                } else {
+                    vec![logs.of_key(key)]
+                }
+            }
+            _ => logs.clients(),
+        };
         check_position(position, clients.len())?;
         if clients.len() > 1 && matches!(read, ReadLevel::After(_)) {
-            return Err(Problem::usage("read=after= needs the one shard that has this offset", "add shard or key"));
+            return Err(Problem::usage("read=after= needs the one shard that has this offset", "add shard"));
         }
         let (tag, logs) = LogTag::bind(&clients).await?;
         let selection = Selection { logs, from: TailFrom { stream, key, read, ..TailFrom::default() }, filter };
@@ -230,7 +245,7 @@ impl Selection {
     /// Returns the offset after the last record of `log`, at the read level.
     async fn end(&self, log: &Client) -> Result<u64, Problem> {
         match self.from.read {
-            ReadLevel::Linear => log.barrier().await.map_err(Problem::of_read),
+            ReadLevel::Linear | ReadLevel::Auto => log.barrier().await.map_err(Problem::of_read),
             ReadLevel::After(offset) => wait_for_record(log, offset).await,
             ReadLevel::Committed => last::end(log, ReadLevel::Committed).await.map_err(Problem::of_read),
         }

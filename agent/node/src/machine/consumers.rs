@@ -77,7 +77,10 @@ impl Consumer {
     /// Returns the number of records that the consumer has not processed, if it is known.
     pub(crate) fn lag(&self, log: &LogMachine) -> Option<u64> {
         match &self.stream {
-            None => Some(log.next_offset().saturating_sub(self.position)),
+            None => {
+                let unread = log.next_offset().saturating_sub(self.position);
+                Some(unread.saturating_sub(log.contents.internal_from(self.position)))
+            }
             Some(stream) => (self.number > 0).then(|| log.next_in(stream).saturating_sub(self.number)),
         }
     }

@@ -2,12 +2,16 @@
 //!
 //! It does not store records. They stay in the write-ahead log.
 
+mod contents;
+
 use super::checkpoint_marker::CheckpointMarker;
 use super::cow_map::CowMap;
 use super::old_levels;
 use super::teams::Prefixes;
 use super::traits::{ApplyContext, Machine};
 use bytes::{Buf, BufMut, BytesMut};
+use contents::Contents;
+use quorate_protocol::levels::LEVEL_LOG_CONTENTS;
 use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAMS_MAX};
 use quorate_protocol::record::{self, Malformed};
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
@@ -21,6 +25,7 @@ pub struct LogMachine {
     next: u64,
     /// The streams that have at least one record.
     pub(super) streams: CowMap<Box<str>, Stream>,
+    pub(crate) contents: Contents,
 }
 
 /// The counters of one stream.
@@ -182,6 +187,9 @@ impl Machine for LogMachine {
             let time = old_levels::has_stream_statistics(at.level).then_some(header.time);
             let batch = entry.bytes().get(ENTRY_HEADER_BYTES..).unwrap_or_default();
             self.append(header.base_offset, header.count, batch, time).map_err(|e| e.to_string())?;
+            if at.level >= LEVEL_LOG_CONTENTS {
+                self.contents.add(header, batch);
+            }
         }
         if mutant!(StreamNumbersRestart) && header.kind == EntryKind::Configuration {
             let first = CheckpointMarker::of(&entry.payload()).ok().flatten().and_then(|marker| marker.first);

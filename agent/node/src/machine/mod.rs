@@ -136,6 +136,8 @@ const SECTIONS: &[Section<State>] = &[
     section!(0x8019, ExtraSection, consumers),        // their boundaries
     section!(0x801A, ExtraSection, keep.compaction),  // a postponed round
     section!(0x801B, ExtraSection, registry),         // the light agents
+    section!(0x801C, ExtraSection, once.ids),         // their fingerprints
+    section!(0x801D, ExtraSection, log.contents),
     backup_level_section(0x80FF),
     backup_level_section(0x8100),
     backup_level_section(0x8101),

@@ -170,6 +170,10 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::CheckpointWithoutIds => {
             Harness::Tales("idempotency::idempotent_retry_is_deduplicated_after_restart_from_checkpoint")
         }
+        Mutant::IdScopeNotShared | Mutant::ReusedIdAcknowledged => {
+            Harness::Processes("interfaces::idempotency_keys_and_reads_follow_one_rule_in_each_interface")
+        }
+        Mutant::FormerIdScopeIgnored => Harness::Processes("interfaces::keys_and_imports_from_before_the_shared_scope"),
         Mutant::FilesBeforeStart => Harness::Stories("trim::crash_at_any_step_of_trim_leaves_log_intact"),
         Mutant::IndexBelieved => Harness::Tales("search::tests::stale_index_of_replaced_entries_is_rebuilt"),
         Mutant::StreamNumbersRestart => {

@@ -164,7 +164,14 @@ impl Step {
                     join_with_dedup_header(
                         &mut batch,
                         &append.batch,
-                        &DedupHeader { key: by, commit: None, progress: None, count: 1, lease_clock_s: 0 },
+                        &DedupHeader {
+                            key: by,
+                            commit: None,
+                            progress: None,
+                            fingerprint: None,
+                            count: 1,
+                            lease_clock_s: 0,
+                        },
                     )
                     .expect("its own batch");
                     RequestBody::Append(Append { batch: batch.freeze(), ..append })

@@ -66,11 +66,18 @@ pub enum Conflict {
         /// The fencing token that the caller gave.
         token: u64,
     },
-    /// The idempotency key of a write of keys belongs to a write with other keys or operations.
+    /// The idempotency key belongs to an append with other streams or record keys, or to a write with other keys or
+    /// operations. If it was used on another machine, other values are a conflict too.
     ReusedId,
 }
 
-const REUSED_ID: &str = "the id belongs to a write with other keys or operations";
+const REUSED_ID: &str = "the id belongs to another write";
+/// The message of [`Conflict::ReusedId`] for an append.
+pub const REUSED_APPEND_ID: &str =
+    "the id belongs to an append with other streams or record keys, or from another machine with other values";
+/// The message of [`Conflict::ReusedId`] for a write of keys.
+pub const REUSED_WRITE_ID: &str =
+    "the id belongs to a write with other keys or operations, or from another machine with other values";
 const OTHER_LOG_END: &str = ": it was restored, recovered or founded anew";
 
 /// Constructors for the other internal crates.
@@ -144,7 +151,7 @@ impl Conflict {
             let (lock, token) = rest.rsplit_once(" is not held with the token ")?;
             return Some(Self::NotHeld { lock: lock.into(), token: token.parse().ok()? });
         }
-        if text == REUSED_ID {
+        if [REUSED_ID, REUSED_APPEND_ID, REUSED_WRITE_ID].contains(&text) {
             return Some(Self::ReusedId);
         }
         let ids = text.strip_prefix("the agent has the log ")?.strip_suffix(OTHER_LOG_END)?;

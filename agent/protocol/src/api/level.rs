@@ -1,4 +1,4 @@
-//! The query for the feature level of a log. Only the clients and Kafka ports of 0.1.5 send it.
+//! The query for the feature level of a log.
 
 use super::{Protocol, QueryProtocol};
 

@@ -14,6 +14,7 @@ pub(crate) mod failure;
 pub mod group_admission;
 pub mod group_offsets;
 pub mod idle;
+pub mod kafka_keys;
 pub mod kafka_lookup;
 mod level;
 pub mod log_id;
@@ -40,7 +41,7 @@ pub use append::{Append, Appended};
 pub use autopilot::{
     AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotRequest, AutopilotResponse, AutopilotState,
 };
-pub use conflict::Conflict;
+pub use conflict::{Conflict, REUSED_APPEND_ID, REUSED_WRITE_ID};
 pub use failure::{Code, Effect, Failure, PARTIAL_TRIM, WriteEffect, not_applied, read_failed};
 pub use level::LevelProtocol;
 pub use machine::{CommandProtocol, MACHINE_BODY_BYTES_MAX, MachineRequest, NoError, Protocol, QueryProtocol};

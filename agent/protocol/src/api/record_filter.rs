@@ -29,6 +29,10 @@ pub struct RecordFilter {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[doc(hidden)]
     pub reports_base: bool,
+    /// Whether a reader of all streams also gets the records of the internal ones. The client applies this.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub includes_internal: bool,
 }
 
 impl RecordFilter {
@@ -45,6 +49,13 @@ impl RecordFilter {
         Self { placeholders: true, ..Self::default() }
     }
 
+    /// Creates a filter that matches every record, including those of internal streams.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_internal() -> Self {
+        Self { includes_internal: true, ..Self::default() }
+    }
+
     /// Returns a filter that selects the changes of the keys with `prefix`, or of all keys if it is empty.
     #[doc(hidden)]
     #[must_use]
@@ -55,7 +66,7 @@ impl RecordFilter {
     /// Returns `true` if the filter matches every record.
     #[must_use]
     pub fn is_all(&self) -> bool {
-        matches!(self, Self { kind: None, correlation: None, headers, key_prefix: None, placeholders: _, reports_base: _ } if headers.is_empty())
+        matches!(self, Self { kind: None, correlation: None, headers, key_prefix: None, placeholders: _, reports_base: _, includes_internal: _ } if headers.is_empty())
     }
 
     /// Returns `true` if the filter matches `record`.

@@ -62,7 +62,8 @@ pub struct Write {
     pub id: Option<IdempotencyKey>,
     /// The change.
     pub mutation: Mutation,
-    /// The client's name if it is a team's member, and otherwise empty. The agent fills it in from the certificate.
+    /// The client's name if it is a team's member, and otherwise empty. It is the
+    /// [`SHARED_SCOPE`](crate::append_options::SHARED_SCOPE) if `id` belongs to that. The agent fills it in from the certificate.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub client: String,
 }

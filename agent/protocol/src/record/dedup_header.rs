@@ -12,8 +12,10 @@
 //! id.ID.COUNT.SINCE                                      or `brief` for a short-lived key; feature level 4
 //! producer.ID.TOKEN.AT.COUNT.SINCE[.CONSUMER]            feature level 4
 //! input.ID.TOKEN.AT.LINES.HASH.COUNT.SINCE[.CONSUMER]    a producer with its input position; feature level 5
+//! once.ID.TARGETS.VALUES.CALLER.COUNT.SINCE              a key with its fingerprint; feature level 14
 //! ```
 
+use super::fingerprint::Fingerprint;
 use super::{BATCH_HEADER_BYTES, DEDUP_HEADER_NAME, Malformed, Outline, join, outlines};
 use crate::api::progress::Progress;
 use crate::limits::HEADERS_MAX;
@@ -56,6 +58,8 @@ pub struct DedupHeader {
     pub commit: Option<ConsumerCommit>,
     /// How far the producer has read its input. Ignored unless `key` is a producer.
     pub progress: Option<Progress>,
+    /// What the append or write has stored. Ignored unless `key` is a long-lived idempotency key.
+    pub fingerprint: Option<Fingerprint>,
     /// The number of records in the append. For a write of keys, its fingerprint, or 1 if that is unknown.
     pub count: u32,
     /// When the append was written, in seconds on a clock that advances only while the log has a leader (the lease
@@ -77,8 +81,16 @@ impl DedupHeader {
         let mut text = Vec::with_capacity(DEDUP_HEADER_BYTES_MAX);
         match self.key {
             DedupSource::Id { id, is_brief } => {
-                text.put_slice(if is_brief { b"brief" } else { b"id" });
+                let fingerprint = self.fingerprint.filter(|_| !is_brief);
+                text.put_slice(match fingerprint {
+                    Some(_) => b"once",
+                    None if is_brief => b"brief",
+                    None => b"id",
+                });
                 put_hex_field(&mut text, id, 32);
+                if let Some(Fingerprint { targets, values, caller }) = fingerprint {
+                    [targets, values, caller].into_iter().for_each(|hash| put_hex_field(&mut text, hash, 1));
+                }
             }
             DedupSource::Producer { id, token, at } => {
                 text.put_slice(if self.progress.is_some() { b"input" } else { b"producer" });
@@ -106,7 +118,7 @@ impl DedupHeader {
         let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
         let key = match kind {
             "producer" | "input" => DedupSource::Producer { id, token: number()?, at: number()? },
-            "id" | "brief" => DedupSource::Id { id, is_brief: kind == "brief" },
+            "id" | "brief" | "once" => DedupSource::Id { id, is_brief: kind == "brief" },
             _ => return None,
         };
         let progress = match kind {
@@ -114,6 +126,10 @@ impl DedupHeader {
             _ => None,
         };
         let mut number = || u32::from_str_radix(parts.next()?, 16).ok();
+        let fingerprint = match kind {
+            "once" => Some(Fingerprint { targets: number()?, values: number()?, caller: number()? }),
+            _ => None,
+        };
         let (count, lease_clock_s) = (number()?, number()?);
         let commit = match parts.next() {
             None => None,
@@ -123,7 +139,7 @@ impl DedupHeader {
                 Some(ConsumerCommit { id, token: number()?, position: number()?, number: number()? })
             }
         };
-        parts.next().is_none().then_some(Self { key, commit, progress, count, lease_clock_s })
+        parts.next().is_none().then_some(Self { key, commit, progress, fingerprint, count, lease_clock_s })
     }
 }
 
@@ -179,15 +195,7 @@ impl Outline<'_> {
         if !self.has_dedup_header {
             return None;
         }
-        let texts: usize = self.lens[..5].iter().sum();
-        let mut rest = self.body.get(texts..)?;
-        let mut last = None;
-        for _ in 0..self.lens[5] {
-            let (lens, more) = rest.split_first_chunk::<4>()?;
-            let (name, more) = more.split_at_checked(u16::from_le_bytes([lens[0], lens[1]]).into())?;
-            let (value, more) = more.split_at_checked(u16::from_le_bytes([lens[2], lens[3]]).into())?;
-            (last, rest) = (Some((name, value)), more);
-        }
+        let last = self.raw_headers().nth(self.lens[5].checked_sub(1)?);
         last.filter(|(name, _)| *name == DEDUP_HEADER_NAME.as_bytes()).and_then(|(_, value)| DedupHeader::parse(value))
     }
 }
@@ -227,6 +235,7 @@ mod tests {
                 key: by,
                 commit: Some(consumer_commit),
                 progress,
+                fingerprint: Some(Fingerprint { targets: u32::MAX, values: u32::MAX, caller: u32::MAX }),
                 count: u32::MAX,
                 lease_clock_s: u32::MAX,
             };
@@ -258,6 +267,7 @@ mod tests {
             key: by,
             commit: Some(ConsumerCommit { id: 0xcd, token: 1, position: 16, number: 0 }),
             progress: None,
+            fingerprint: None,
             count: 3,
             lease_clock_s: 255,
         };
@@ -267,11 +277,16 @@ mod tests {
             DedupHeader { commit: None, progress: Some(Progress { lines: 17, hash: 0xef }), ..dedup_header };
         let text = format!("input.{:0>32}.10f.0.11.{:0>32}.3.ff", "ab", "ef").into_bytes();
         assert_eq!((DedupHeader::parse(&text), dedup_header.encode()), (Some(dedup_header), text));
+        let key = DedupSource::Id { id: 0xab, is_brief: false };
+        let fingerprint = Some(Fingerprint { targets: 10, values: 11, caller: 12 });
+        let dedup_header = DedupHeader { key, progress: None, fingerprint, ..dedup_header };
+        let text = format!("once.{:0>32}.a.b.c.3.ff", "ab").into_bytes();
+        assert_eq!((DedupHeader::parse(&text), dedup_header.encode()), (Some(dedup_header), text));
     }
 
     proptest::proptest! {
         #[test]
-        fn any_parsed_dedup_header_round_trips(text in "(input|producer|id)(\\.[0-9a-f]{0,9}){3,12}") {
+        fn any_parsed_dedup_header_round_trips(text in "(input|producer|id|once)(\\.[0-9a-f]{0,9}){3,12}") {
             if let Some(dedup_header) = DedupHeader::parse(text.as_bytes()) {
                 assert_eq!(DedupHeader::parse(&dedup_header.encode()), Some(dedup_header));
             }

@@ -1,6 +1,7 @@
 //! Decodes the keys and null values that the Kafka port stores in headers.
 
-use crate::{codec::from_base64, record::Record};
+use crate::codec::from_base64;
+use crate::record::{Outline, Record};
 use std::borrow::Cow;
 
 /// Holds a key that is UTF-8, but is not stored as the native key.
@@ -53,9 +54,30 @@ impl Record {
         (!self.value.is_empty() || self.headers.iter().all(|(name, _)| name != NULL_VALUE)).then_some(&self.value)
     }
 
+    /// Returns whether a read by `key` selects the record.
+    #[doc(hidden)]
+    pub fn has_key(&self, key: &str) -> bool {
+        self.key == key || self.effective_key().is_some_and(|own| *own == *key.as_bytes())
+    }
+
     /// Returns whether the effective key comes from a header.
     #[doc(hidden)]
     pub fn has_kafka_key(&self) -> bool {
         self.key.is_empty() && self.effective_key().is_some()
+    }
+}
+
+impl Outline<'_> {
+    /// Like [`Record::has_key`].
+    pub fn has_key(&self, key: &str) -> bool {
+        self.key().is_ok_and(|own| own == key) || self.kafka_key() == Some((KEY.as_bytes(), key.as_bytes()))
+    }
+
+    /// Returns the name and the value of the header that holds the record's key, if it has no native one.
+    pub fn kafka_key(&self) -> Option<(&[u8], &[u8])> {
+        if self.lens[1] > 0 {
+            return None;
+        }
+        self.raw_headers().find(|(name, _)| *name == KEY.as_bytes() || *name == KEY_BASE64.as_bytes())
     }
 }

@@ -28,6 +28,14 @@ pub struct Ttl {
     pub deadline_us: u64,
 }
 
+impl Ttl {
+    /// Returns the time to live with which `record` has written its key.
+    pub fn duration_of(record: &super::Record) -> Option<std::time::Duration> {
+        let [clock_us, deadline_us] = numbers(&record.headers.iter().find(|(name, _)| name == TTL)?.1)?;
+        Some(std::time::Duration::from_micros(deadline_us.saturating_sub(clock_us)))
+    }
+}
+
 /// One record of the key-value store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[doc(hidden)]

@@ -377,10 +377,23 @@ mod tests {
                 )),
             ),
             Request::Ask(RequestKind::Await { next: 7 }),
-            Request::Tail(TailFrom { start: Start::BeforeEnd(3), follow: true, ..TailFrom::default() }),
-            Request::TailWithProgress(TailFrom { key: Some("ann".into()), ..TailFrom::default() }),
+            Request::Tail(TailFrom {
+                start: Start::BeforeEnd(3),
+                follow: true,
+                read: crate::api::ReadLevel::Committed,
+                ..TailFrom::default()
+            }),
+            Request::TailWithProgress(TailFrom {
+                key: Some("ann".into()),
+                read: crate::api::ReadLevel::Committed,
+                ..TailFrom::default()
+            }),
             Request::Records(
-                TailFrom { stream: Some("orders".into()), ..TailFrom::default() },
+                TailFrom {
+                    stream: Some("orders".into()),
+                    read: crate::api::ReadLevel::Committed,
+                    ..TailFrom::default()
+                },
                 Box::new(RecordFilter::new(Some("created".into()), None, vec![("a".into(), "1".into())])),
             ),
         ];

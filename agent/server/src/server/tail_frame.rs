@@ -63,7 +63,7 @@ impl TailFilter {
 
     fn has_stream_and_key(&self, outline: &Outline<'_>) -> bool {
         self.stream.as_ref().is_none_or(|stream| stream == outline.stream)
-            && self.key.as_ref().is_none_or(|key| outline.key().is_ok_and(|record_key| record_key == key))
+            && self.key.as_ref().is_none_or(|key| outline.has_key(key))
     }
 
     /// Returns whether the client may read a record in `buffer`, and its other filters match.

@@ -1,7 +1,6 @@
 //! `quorate kv export`: writes keys losslessly as JSON lines.
 
 use super::arguments::{Target, parse_prefix};
-use super::read::Pages;
 use super::report::{keys, read_error};
 use crate::cli::new_file::{self, NewFile};
 use crate::cli::output::{CliError, Exit, Ui};
@@ -52,19 +51,17 @@ async fn export(kv: &Kv, args: &ExportArgs, ui: &Ui) -> Result<u64, CliError> {
     };
     // Escaping for a terminal would change the bytes of values that are embedded as JSON.
     let is_terminal = args.file == Path::new("-") && io::stdout().is_terminal();
-    let (mut file, mut pages, mut count) = (NewFile::create(&args.file)?, Pages::of(kv, &args.prefix), 0);
-    while let Some(page) = pages.next().await.map_err(read_error)? {
-        for entry in &page.keys {
-            let object = KeyObject::new(entry, ValueField::exact(&entry.value));
-            if is_terminal {
-                ui.json(&object)?;
-            } else {
-                let written = serde_json::to_writer(&mut file, &object).map_err(io::Error::from);
-                written.and_then(|()| file.write_all(b"\n")).map_err(file_error)?;
-            }
+    let mut file = NewFile::create(&args.file)?;
+    let keys = kv.list(&args.prefix).await.map_err(read_error)?.keys;
+    for entry in &keys {
+        let object = KeyObject::new(entry, ValueField::exact(&entry.value));
+        if is_terminal {
+            ui.json(&object)?;
+        } else {
+            let written = serde_json::to_writer(&mut file, &object).map_err(io::Error::from);
+            written.and_then(|()| file.write_all(b"\n")).map_err(file_error)?;
         }
-        count += page.keys.len() as u64;
     }
     file.finish().map_err(file_error)?;
-    Ok(count)
+    Ok(keys.len() as u64)
 }

@@ -6,7 +6,6 @@ use super::arguments::Target;
 use super::dump::{Dump, Entry, weight};
 use super::export::CountObject;
 use super::input;
-use super::read::Pages;
 use super::report::{input_error, keys, report_committed};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
@@ -106,15 +105,12 @@ async fn plan(client: &Client, kv: &Kv, store: &str, dump: Dump) -> Result<[Entr
     let mut free: Vec<i64> = shares.iter().map(|share| share.free).collect();
     let (mut total, mut shrinking) = (usage.bytes + added, Entries::new());
     if growing.keys().any(|key| total > usage.bytes_max || free[share_of(key)] < 0) {
-        let mut pages = Pages::of(kv, &common_prefix(&growing));
-        while let Some(page) = pages.next().await.map_err(failed)? {
-            for old in page.keys {
-                let Some(new) = growing.get(&old.key) else { continue };
-                total = total.saturating_sub(weight(&old.key, &old.value));
-                free[share_of(&old.key)] = free[share_of(&old.key)].saturating_add(weight(&old.key, &old.value) as i64);
-                if new.value.len() <= old.value.len() {
-                    shrinking.extend(growing.remove_entry(&old.key));
-                }
+        for old in kv.list(common_prefix(&growing)).await.map_err(failed)?.keys {
+            let Some(new) = growing.get(&old.key) else { continue };
+            total = total.saturating_sub(weight(&old.key, &old.value));
+            free[share_of(&old.key)] = free[share_of(&old.key)].saturating_add(weight(&old.key, &old.value) as i64);
+            if new.value.len() <= old.value.len() {
+                shrinking.extend(growing.remove_entry(&old.key));
             }
         }
     }

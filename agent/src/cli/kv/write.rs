@@ -84,10 +84,7 @@ async fn write(
         Some(value) if value == "-" && !is_literal() => input::read_stdin("the value", VALUE_BYTES_MAX, ui)?,
         value => value.or(text).unwrap_or_default().into_encoded_bytes(),
     };
-    let client = match id {
-        Some(_) => find::client_with_ids(target.global, ui)?,
-        None => find::client(target.global, find::AgentTarget::Any)?,
-    };
+    let client = find::client(target.global, find::AgentTarget::Any)?;
     let client = target.log.resolve(&client).await?;
     let (kv, has_id) = (client.kv(target.store), id.is_some());
     // An id that is already in the log returns a revision from before this command.

@@ -85,7 +85,10 @@ impl Copies {
         let name = id.map_or_else(|| format!("import.head.{:032x}", head.hash), Into::into);
         self.cluster.block_on(async {
             let topic = self.cluster.client("n1").topic(topic).await.unwrap();
-            let producers = topic.shards().iter().zip(topic.resume(&name, "import").await.unwrap());
+            let producers = topic
+                .shards()
+                .iter()
+                .zip(topic.resume(&name, quorate_client::client::ProducerScope::Own, "import").await.unwrap());
             let mut writers = Vec::from_iter(producers.map(|(shard, producer)| shard.input_writer(producer)));
             let (route, mut progress) = (InputRoute::new(&name, writers.len()), Progress::default());
             for line in input.lines() {

@@ -37,7 +37,7 @@ fn kafka_keys_and_tombstones_reach_native_readers_and_select_shards() {
     }
     drop(server);
 
-    assert!(run(&["tail", "--topic", "source", "--key", "a"]).err.contains("kafka.key=KEY"));
+    assert_eq!(run(&["tail", "--topic", "source", "--key", "a"]).ok().lines().count(), 2);
     run(&[
         "consume",
         "c",
@@ -61,7 +61,8 @@ fn kafka_keys_and_tombstones_reach_native_readers_and_select_shards() {
     assert!(run(&["import", &path("mixed"), "--shard", &shard]).one_error(1).contains("without --shard"));
     assert_eq!(run(&["tail", "--shard", &shard, "--read", "linear"]).ok().lines().count(), messages.len());
 
-    let import = || run(&["import", &path("input"), "--topic", "copy"]);
+    assert!(run(&["import", &path("input"), "--topic", "copy"]).one_error(10).contains("--allow-repartition"));
+    let import = || run(&["import", &path("input"), "--topic", "copy", "--allow-repartition"]);
     assert_eq!(import().err.matches("later Kafka writes").count(), 1);
     assert_eq!(import().ok(), "0 records appended, 8 before\n");
     let copy = cluster.block_on(cluster.client("n1").topic("copy")).unwrap();
@@ -77,4 +78,43 @@ fn kafka_keys_and_tombstones_reach_native_readers_and_select_shards() {
             assert_eq!(cluster.block_on(copy.append(&[record])).unwrap().shard, copy.of_key(key).shard_number());
         }
     }
+}
+
+#[test]
+fn native_tombstone_reaches_the_shard_in_which_kafka_has_put_its_key() {
+    let (cluster, mut kafka) = dev_agent();
+    let run =
+        |line: &str| cluster.run_via_as("n1", &cluster.data("n1").join("identity"), &Vec::from_iter(line.split(' ')));
+    create_topic(&cluster, "people", 3);
+    let topic = cluster.block_on(cluster.client("n1").topic("people")).unwrap();
+    let own = |key: &str| topic.shards().iter().position(|it| it.shard_number() == topic.of_key(key).shard_number());
+    let mut produce = |key: &str, step: usize| {
+        let partition = (own(key).unwrap() + step) % 3;
+        kafka.produce(("people", partition as i32), &Batch::new(&[Message::of("v").key(key.as_bytes())])).unwrap();
+        topic.shards()[partition].shard_number()
+    };
+    let holders = ["ann", "ben", "cem"].map(|key| (key, produce(key, 1)));
+    let both = [produce("dan", 1), produce("dan", 2)];
+
+    run("append --topic people --key ann --tombstone").ok();
+    cluster.block_on(topic.append(&[Record::tombstone("ben")])).unwrap();
+    let mut writer = topic.writer();
+    cluster.block_on(writer.send(&Record::tombstone("cem"))).unwrap();
+    cluster.block_on(writer.finish()).unwrap();
+    let shards_of = |key: &str| {
+        let output = run(&format!("tail --topic people --key {key} --format json"));
+        Vec::from_iter(output.ok().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["shard"].clone()))
+    };
+    for (key, shard) in holders {
+        assert_eq!(shards_of(key), [shard, shard], "{key}");
+    }
+
+    run("append --topic people --key nobody --tombstone").one_error(8);
+    let refused = run("append --topic people --key dan --tombstone");
+    assert!(refused.one_error(10).contains("-H kafka.key=KEY --shard N"), "{}", refused.err);
+    assert_eq!((shards_of("nobody").len(), shards_of("dan").len()), (0, 2));
+    for shard in both {
+        run(&format!("append --tombstone --stream default -H kafka.key=dan --shard {shard}")).ok();
+    }
+    assert_eq!(shards_of("dan").len(), 4);
 }

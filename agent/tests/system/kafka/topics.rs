@@ -206,10 +206,10 @@ fn kafka_names_and_settings_survive_backup_and_restore() {
     assert_eq!(kafka.all_committed("workers"), [(NAME.into(), 5, 1)]);
 
     let [backup, data] = [cluster.path("backup"), cluster.data("n1")].map(|path| path.to_str().unwrap().to_owned());
-    cluster.run_via("n1", &["backup", &backup, "--all"]).ok();
+    cluster.run_via("n1", &["backup", &backup]).ok();
     cluster.kill("n1");
     std::fs::remove_dir_all(&data).unwrap();
-    cluster.run(&["restore", &backup, "--data", &data, "--with-retention"]).ok();
+    cluster.run(&["restore", &backup, "--data", &data]).ok();
     cluster.start("n1", &KAFKA);
     wait_until("the port is open", || (cluster.log("n1").matches("Kafka port is served").count() == 2).then_some(()));
 

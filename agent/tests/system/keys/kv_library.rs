@@ -235,3 +235,32 @@ fn list_in_pages_and_watch_from_its_revision_miss_nothing() {
         }
     });
 }
+
+/// Each transaction moves a key between the first page and the last one.
+#[test]
+fn list_of_several_pages_has_the_keys_of_one_moment() {
+    let cluster = Cluster::of(1);
+    let kv = cluster.client("n1").kv("default");
+    cluster.block_on(async {
+        for batch in 0..25 {
+            let txn = (0..100).fold(kv.txn(), |txn, n| txn.put(format!("m/{batch}/{n}"), ""));
+            assert!(txn.commit().await.unwrap().succeeded);
+        }
+        kv.put("a", "moving").await.unwrap();
+        let rename = async {
+            for (from, to) in [("a", "z"), ("z", "a")].into_iter().cycle() {
+                assert!(kv.txn().delete(from).put(to, "moving").commit().await.unwrap().succeeded);
+            }
+        };
+        let list = async {
+            for _ in 0..30 {
+                let keys = kv.list("").await.unwrap().keys;
+                assert_eq!((keys.len(), keys.iter().filter(|key| key.value == "moving").count()), (2501, 1));
+            }
+        };
+        tokio::select! {
+            () = rename => {}
+            () = list => {}
+        }
+    });
+}

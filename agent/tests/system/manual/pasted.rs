@@ -69,7 +69,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
             after: "quorate verify --data restored",
         },
     ),
-    ("docs/backup.md", "quorate backup monday --all", RESTORED_CLUSTER),
+    ("docs/backup.md", "quorate backup monday", RESTORED_CLUSTER),
     ("docs/backup.md", "# on the first machine", RESTORED_CLUSTER),
     ("docs/cli.md", "quorate tail", WITH_AGENT),
     ("docs/compaction.md", "quorate topic", WITH_AGENT),

@@ -102,9 +102,10 @@ impl Trial {
     /// Returns the records that the command `line` prints.
     #[track_caller]
     pub(super) fn read(&self, agent: &str, log: Log, line: &str) -> Records {
-        let output = self.run_via(agent, &format!("{line} --shard {} --stream default", log.shard()));
+        let output = self.run_via(agent, &format!("{line} --shard {}", log.shard()));
         let record = |line: &str| {
             let record: Value = serde_json::from_str(line).unwrap();
+            assert_eq!(record["stream"], "default", "a reader of all streams got {record}");
             let number = numbers_in(record["value"].as_str().unwrap_or_default().as_bytes()).pop();
             (record["offset"].as_u64().unwrap(), Written { key: record["key"].as_str().unwrap().into(), number })
         };

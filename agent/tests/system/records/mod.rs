@@ -2,6 +2,8 @@
 
 mod deleting;
 mod idempotence;
+mod interfaces;
+mod internal_streams;
 mod limits;
 mod many_readers;
 mod merged_appends;

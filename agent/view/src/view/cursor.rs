@@ -28,6 +28,10 @@ impl Position {
 /// The start of the `log_id` in the own row of a view of a topic. The topic's name follows.
 const TOPIC_PREFIX: &str = "topic:";
 
+/// The column `stream` of a view of all streams except the internal ones. It is null in views from before version 0.2.0,
+/// which read those too.
+const ALL_STREAMS: &str = "*";
+
 /// A view's row in `quorate_views`. A view of a topic has its own row, which holds no position, and the row `NAME/SHARD`
 /// for each shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +40,8 @@ pub(super) struct Cursor {
     pub(super) shard: Option<u32>,
     pub(super) log_id: String,
     pub(super) stream: Option<String>,
+    /// Whether a view of all streams applies the records of the internal ones without naming them.
+    pub(super) includes_internal: bool,
     pub(super) position: Position,
     /// The fencing token of the view's consumer at the time when the current owner opened it.
     pub(super) token: u64,
@@ -61,7 +67,9 @@ impl Cursor {
         let [offset, _, token, build] = numbers.map(i64::cast_unsigned);
         let [number, boundary] = [numbers[1].max(0), numbers[1].min(0)].map(i64::unsigned_abs);
         let shard = row.split_once('/').map(|(_, shard)| shard.parse().unwrap_or(0));
-        Self { shard, log_id, stream, position: Position { offset, number, boundary }, token, build }
+        let includes_internal = stream.is_none();
+        let stream = stream.filter(|stream| stream != ALL_STREAMS);
+        Self { shard, log_id, stream, includes_internal, position: Position { offset, number, boundary }, token, build }
     }
 
     /// Returns the name of a row of the view `view`.
@@ -77,6 +85,11 @@ impl Cursor {
     /// Returns the topic, if this is the own row of a view of one.
     pub(super) fn topic(&self) -> Option<&str> {
         self.log_id.strip_prefix(TOPIC_PREFIX)
+    }
+
+    /// Returns the value of the column `stream`.
+    pub(super) fn stream_column(&self) -> Option<&str> {
+        self.stream.as_deref().or((!self.includes_internal).then_some(ALL_STREAMS))
     }
 
     /// Returns the columns from `next_offset` to `build`.

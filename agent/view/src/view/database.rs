@@ -26,6 +26,9 @@ pub(super) trait Driver: Debug + Send + Sync {
     /// Returns whether records go into the default table.
     fn has_default_table(&self) -> bool;
 
+    /// Returns whether a rule of the mapping names `stream`.
+    fn names_stream(&self, stream: &str) -> bool;
+
     fn warnings(&self) -> &Warnings;
 
     /// Returns this database for a view of a topic or of one stream.

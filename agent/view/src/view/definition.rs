@@ -4,7 +4,7 @@ use super::cursor::{Cursor, Position};
 use super::database::{Database, Failure, Live, Purpose};
 use super::error::{ViewError, describe};
 use super::report::Notice;
-use quorate_client::client::{Client, ClientError};
+use quorate_client::client::{Client, ClientError, Item};
 use quorate_primitives::Backoff;
 use quorate_protocol::limits::check_readable_stream;
 use std::sync::Arc;
@@ -20,6 +20,8 @@ pub(super) struct Definition {
     pub(super) name: String,
     pub(super) database: Database,
     pub(super) stream: Option<String>,
+    /// Whether the stored view [includes the internal streams](Cursor::includes_internal).
+    pub(super) includes_internal: bool,
     pub(super) pins: bool,
     pub(super) holds_back: bool,
     pub(super) takes_over: bool,
@@ -41,6 +43,15 @@ impl Definition {
         match self.client.team() {
             Some(team) => format!("{team}/view/{}", self.name),
             None => format!("view/{}", self.name),
+        }
+    }
+
+    /// Returns whether the view applies `item`.
+    pub(super) fn selects(&self, item: &Item) -> bool {
+        let stream = &item.stored.record.stream;
+        match &self.stream {
+            Some(own) => own == stream,
+            None => !item.is_internal() || self.includes_internal || self.database.0.names_stream(stream),
         }
     }
 
@@ -102,6 +113,7 @@ impl Definition {
             shard: None,
             log_id: log_id.into(),
             stream: self.stream.clone(),
+            includes_internal: self.includes_internal,
             position,
             token: 0,
             build: build >> 1,

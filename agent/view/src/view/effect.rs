@@ -14,6 +14,10 @@ pub(super) enum Effect<A> {
 }
 
 impl<A> Effect<A> {
+    pub(super) fn names_stream(&self, stream: &str) -> bool {
+        matches!(self, Self::Mapping { rules, .. } if rules.names_stream(stream))
+    }
+
     /// Adapts the effect to what the view reads.
     pub(super) fn restrict_to(&mut self, scope: Scope<'_>) {
         match (scope, self) {

@@ -146,8 +146,7 @@ impl Reader {
                 continue;
             };
             let offsets = self.position.offset..until;
-            let is_own = |item: &Item| stream.as_ref().is_none_or(|stream| *stream == item.stored.record.stream);
-            items.retain(|item| offsets.contains(&item.offset) && is_own(item));
+            items.retain(|item| offsets.contains(&item.offset) && self.definition.selects(item));
             // The read-ahead budget does not count unused capacity.
             items.shrink_to_fit();
             let mut position = self.position;

@@ -236,7 +236,8 @@ impl Owner<'_> {
     async fn serve(&mut self) -> Result<Outcome, ViewError> {
         let mut live = self.plan.definition.connect().await?;
         let mut cursor = self.claim(&mut *live).await?;
-        let mut feed = Feed::start(&self.plan.definition, cursor.position, self.plan.until);
+        let definition = Definition { includes_internal: cursor.includes_internal, ..self.plan.definition.clone() };
+        let mut feed = Feed::start(&definition, cursor.position, self.plan.until);
         // The position that was read. It is ahead of the cursor only by offsets without records of this view.
         let mut read = cursor.position;
         let mut skips_one = read.number > 0 && mutant!(ViewResumesLate);

@@ -58,6 +58,7 @@ impl View {
             name: name.into(),
             database: database.into(),
             stream: None,
+            includes_internal: false,
             pins: false,
             holds_back: false,
             takes_over: false,

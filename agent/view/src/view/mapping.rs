@@ -130,6 +130,10 @@ impl Rules {
         }
     }
 
+    pub(super) fn names_stream(&self, stream: &str) -> bool {
+        self.rules.iter().any(|(rule, _)| rule.stream.as_deref() == Some(stream))
+    }
+
     /// Returns the indexes of the statements to run for `item`. A dead letter matches only if its stream is named.
     ///
     /// The marker of a dropped event matches only rules that name its type. Without such a rule it is an error, because

@@ -52,6 +52,8 @@ async fn attempt_until_done(
     slot: &mut Option<Box<dyn Scratch>>,
 ) -> Result<Replayed, ViewError> {
     let stored = definition.connect().await?.cursors().await?;
+    let includes_internal = stored.iter().any(|cursor| cursor.includes_internal);
+    sources.logs.iter_mut().for_each(|source| source.definition.includes_internal = includes_internal);
     check_compaction(definition, &sources, purpose).await?;
     let checked = match purpose {
         Purpose::Check => {

@@ -66,6 +66,10 @@ impl Driver for Shared {
         self.database.0.has_default_table()
     }
 
+    fn names_stream(&self, stream: &str) -> bool {
+        self.database.0.names_stream(stream)
+    }
+
     fn warnings(&self) -> &Warnings {
         self.database.0.warnings()
     }

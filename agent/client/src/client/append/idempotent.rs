@@ -201,7 +201,8 @@ impl Client {
         earlier: WriteEffect,
     ) -> Result<Appended, ClientError> {
         let frame = |id: u64, timeout_ms: u32, _| {
-            let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
+            let append =
+                Append { timeout_ms, hops: 0, on_behalf_of: self.producer_scope.claim().into(), batch: batch.clone() };
             Request::OnTerms(append, Box::new(options.clone())).encode(id)
         };
         let mut retries = match options.once {
@@ -211,7 +212,7 @@ impl Client {
         retries.effect.raise(earlier);
         match self.retry(&mut retries, frame).await.map_err(|error| classify_error(error, options, retries.effect))? {
             // Do not check the record count of a deduplicated response. Such a response describes the first append with
-            // this idempotency key, which may have had a different number of records.
+            // this idempotency key, which may have had a different number of records if it has no fingerprint.
             Response::Appended(appended) if appended.deduped || matches_record_count(&appended, records) => {
                 Ok(appended)
             }

@@ -205,7 +205,7 @@ impl Client {
     /// Opens the producer `name` in the log. A repetition with the same `claim` returns the same fencing token.
     #[doc(hidden)]
     pub async fn open_producer(&self, name: &str, claim: u64) -> Result<OpenProducerResponse, ClientError> {
-        let request = OpenProducerRequest { who: String::new(), name: name.into(), claim };
+        let request = OpenProducerRequest { who: self.producer_scope.claim().into(), name: name.into(), claim };
         let kind = |timeout_ms| RequestKind::Open { opening: request.clone(), timeout_ms };
         match self.request(Retries::idempotent(Instant::now() + self.timeout), kind).await? {
             Response::Opened(opened) => Ok(opened),

@@ -11,16 +11,37 @@ use crate::client::{Client, ClientError, unexpected};
 use crate::mutex::lock;
 use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
 use quorate_protocol::api::{AppendOptions, Idempotency, RequestKind, WriteEffect};
+use quorate_protocol::append_options::SHARED_SCOPE;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
+/// The callers for which the name of a producer means the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProducerScope {
+    /// Those with the same name in their certificates.
+    Own,
+    /// All with an agent's certificate. For any other caller, this is the same as `Own`.
+    Shared,
+}
+
+impl ProducerScope {
+    /// Returns what a request has in place of the caller's name.
+    pub(in crate::client) fn claim(self) -> &'static str {
+        match self {
+            Self::Own => "",
+            Self::Shared => SHARED_SCOPE,
+        }
+    }
+}
+
 /// A producer that this client has opened, with the state that earlier runs of the command left in the log.
 #[derive(Debug)]
 pub struct Resumed {
     name: String,
+    scope: ProducerScope,
     /// The fencing token that opening the producer has issued.
     pub token: u64,
     /// The state that earlier runs of the command stored in the log. Those runs can no longer change the state, because
@@ -83,6 +104,13 @@ impl ProgressQueue {
 }
 
 impl Client {
+    /// Returns a client that opens and looks up producers in `scope`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_scope(&self, scope: ProducerScope) -> Self {
+        Self { producer_scope: scope, ..self.clone() }
+    }
+
     /// Returns the state of each named producer.
     ///
     /// The response is at least as recent as the log entry that issued the fencing token `min_token`.
@@ -95,7 +123,8 @@ impl Client {
         let mut states = Vec::with_capacity(names.len());
         for names in names.chunks(LOOKUP_NAMES_MAX) {
             let kind = |timeout_ms| {
-                let lookup = ProducerLookup { who: String::new(), names: names.to_vec(), min_token };
+                let lookup =
+                    ProducerLookup { who: self.producer_scope.claim().into(), names: names.to_vec(), min_token };
                 RequestKind::Producers { lookup, timeout_ms }
             };
             match self.request(Retries::read(Instant::now() + self.timeout), kind).await? {
@@ -116,7 +145,7 @@ impl Client {
         // input position then comes from that other run. Use it anyway to verify the input, because it is the most
         // recent position.
         let stored = found.pop().flatten().and_then(|state| state.stored);
-        Ok(Resumed { name, token, state: ProducerState { appended, stored }, salt: 0 })
+        Ok(Resumed { name, scope: self.producer_scope, token, state: ProducerState { appended, stored }, salt: 0 })
     }
 
     /// Returns a writer that continues after the records that earlier runs of the command appended.
@@ -128,9 +157,9 @@ impl Client {
     /// Like [`input_writer`](Self::input_writer), but buffers up to `bytes` of uncommitted batches.
     #[doc(hidden)]
     pub fn input_writer_within(&self, resumed: Resumed, bytes: usize) -> InputWriter {
-        let Resumed { name, token, state, salt } = resumed;
+        let Resumed { name, scope, token, state, salt } = resumed;
         let queue = Arc::new(Mutex::new(ProgressQueue { appended: state.appended, ends: VecDeque::new() }));
-        let (client, shared) = (self.clone(), queue.clone());
+        let (client, shared) = (self.in_scope(scope), queue.clone());
         let writer = self.writer_with(bytes, move |batch, records| {
             let (client, queue, name) = (client.clone(), shared.clone(), name.clone());
             async move {

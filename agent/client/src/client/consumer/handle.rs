@@ -352,15 +352,17 @@ impl Consumer {
         Err(ClientError::Invalid { why: format!("the record at offset {} {why}", item.offset) })
     }
 
-    /// Marks the records before `to` as done. If those are all returned ones, it includes the skipped dead letters.
+    /// Marks the records before `to` as done. If those are all returned ones, it includes the skipped records after them.
     fn advance(&self, to: Cursor) {
         self.lease
             .advance(self.skipped.filter(|end| (self.position()..end.position).contains(&to.position)).unwrap_or(to));
     }
 
-    /// Removes the dead letters from the front of the buffer.
-    fn skip_dead_letters(&mut self) {
-        while self.stream.is_none() && self.buffer.front().is_some_and(Item::is_dead_letter) {
+    /// Removes the dead letters and the records of internal streams from the front of the buffer.
+    fn skip_hidden(&mut self) {
+        while self.stream.is_none()
+            && self.buffer.front().is_some_and(|item| item.is_dead_letter() || item.is_internal())
+        {
             self.skipped = self.buffer.pop_front().map(|item| Cursor::after(&item, false));
             self.advance(Cursor { position: self.done_position(), next_seq: None });
         }
@@ -369,7 +371,7 @@ impl Consumer {
     pub(in crate::client) fn pop(&mut self) -> Option<Item> {
         let item = self.buffer.pop_front()?;
         (self.returned, self.skipped) = (Some(Cursor::after(&item, self.stream.is_some())), None);
-        self.skip_dead_letters();
+        self.skip_hidden();
         Some(item)
     }
 
@@ -397,7 +399,7 @@ impl Consumer {
                     if self.buffer.is_empty() {
                         break;
                     }
-                    self.skip_dead_letters();
+                    self.skip_hidden();
                 }
             }
         }

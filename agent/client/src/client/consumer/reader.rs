@@ -80,7 +80,8 @@ impl ConsumerReader {
                 ReaderState::Closed => {
                     let (start, stream) = (Start::Offset(self.cursor.position), self.stream.clone());
                     let from = TailFrom { start, stream, until: self.until, follow: true, ..TailFrom::default() };
-                    ReaderState::Open(self.client.tail(from).persistent())
+                    // The consumer skips the records of internal streams itself, so that its position passes them.
+                    ReaderState::Open(self.client.tail_only(from, RecordFilter::with_internal()).persistent())
                 }
                 ReaderState::Open(tail) => match next_unless_refused(tail, self.client.timeout()).await {
                     Some(Ok(item)) if self.cursor.has_gap_before(&self.client, &item) => ReaderState::Gap(item.offset),
@@ -171,7 +172,11 @@ pub(super) async fn resolve_cursor(client: &Client, start: Start, stream: Option
         }
         (Start::BeforeEnd(back), Some(stream)) => {
             let before = client.stream_info(stream).await?.map_or(0, |info| info.records.saturating_sub(back));
-            let mut tail = client.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+            let mut tail = client.tail(TailFrom {
+                stream: Some(stream.into()),
+                read: ReadLevel::Committed,
+                ..TailFrom::default()
+            });
             loop {
                 match tail.next().await.transpose()? {
                     Some(item) if item.stored.seq <= before => {}

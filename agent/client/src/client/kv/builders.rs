@@ -61,10 +61,11 @@ impl<'a> PutBuilder<'a> {
         Self { condition, ..self }
     }
 
-    /// Sets an idempotency key, which also covers retries by another process with the same certificate name.
+    /// Sets an idempotency key, which also covers retries by another process with the same certificate name, or with another
+    /// agent's certificate.
     ///
     /// If a put of this key with this id has succeeded, nothing is written and the first revision is returned, even if
-    /// the value differs. Ids are retained like those of appends.
+    /// the value differs, unless it came from another machine. Ids are retained like those of appends.
     pub fn id(self, id: impl Into<String>) -> Self {
         Self { id: Some(id.into()), ..self }
     }
@@ -101,13 +102,13 @@ impl<'a> PutBuilder<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read until `page` is awaited"]
 pub struct ListBuilder<'a> {
-    client: &'a Client,
-    store: &'a str,
+    pub(super) client: &'a Client,
+    pub(super) store: &'a str,
     level: ReadLevel,
-    prefix: String,
-    after: Option<String>,
+    pub(super) prefix: String,
+    pub(super) after: Option<String>,
     limit: u32,
-    keys_only: bool,
+    pub(super) keys_only: bool,
 }
 
 impl<'a> ListBuilder<'a> {

@@ -83,7 +83,7 @@ impl Kv {
     /// no quorum, but may return old values.
     #[must_use]
     pub fn with_read_level(&self, level: ReadLevel) -> Self {
-        Self { level, ..self.clone() }
+        Self { level: level.resolve(false), ..self.clone() }
     }
 
     /// Returns the value of `key`, or `None` if it does not exist.
@@ -200,20 +200,13 @@ impl Kv {
 
     /// Returns all keys that start with `prefix`, as one page.
     ///
-    /// A long list is fetched in several requests, so it is not a snapshot. A watch from its
-    /// [`next_revision`](Page::next_revision) reports every change that it may lack.
+    /// They are the keys of one moment, even if that takes several requests. A watch from the page's
+    /// [`next_revision`](Page::next_revision) reports every later change.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn list(&self, prefix: impl Into<String>) -> Result<Page, ClientError> {
-        let builder = self.list_builder(prefix);
-        let mut all = builder.clone().page().await?;
-        while let Some(last) = all.keys.last().filter(|_| all.more) {
-            let mut page = builder.clone().after(&last.key).not_before(all.next_revision).page().await?;
-            all.keys.append(&mut page.keys);
-            all.more = page.more;
-        }
-        Ok(all)
+        self.list_builder(prefix).snapshot(usize::MAX, usize::MAX).await
     }
 
     /// Returns a builder for one page of the keys that start with `prefix`.

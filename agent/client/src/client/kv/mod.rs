@@ -6,6 +6,7 @@ mod handle;
 mod listing;
 mod once;
 mod request;
+mod snapshot;
 mod watch;
 
 pub use builders::{ListBuilder, PutBuilder, Txn};

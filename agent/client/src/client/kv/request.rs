@@ -5,7 +5,7 @@ use crate::client::error::ClientError;
 use crate::client::retries::Retries;
 use crate::client::session::Expectation;
 use crate::client::{Client, backoff, unexpected};
-use quorate_protocol::api::{Conflict, ReadLevel, RequestKind, Start, TailFrom, WriteEffect};
+use quorate_protocol::api::{REUSED_WRITE_ID, ReadLevel, RequestKind, Start, TailFrom, WriteEffect};
 use quorate_protocol::codec;
 use quorate_protocol::kv::VALUE_BYTES_MAX;
 use quorate_protocol::kv::request::{
@@ -97,7 +97,7 @@ impl Client {
                     Ok(Body::Repeated(revision)) => {
                         return Ok(Deduplicated::Repeated(Outcome::Written { revision, deleted: 0 }));
                     }
-                    Ok(Body::IdReused) => return Err(ClientError::Conflict { what: Conflict::ReusedId.to_string() }),
+                    Ok(Body::IdReused) => return Err(ClientError::Conflict { what: REUSED_WRITE_ID.into() }),
                     Ok(Body::TooLarge { bytes, is_committed }) => {
                         if is_committed {
                             retries.effect.raise(WriteEffect::Applied);

@@ -204,7 +204,11 @@ impl Topic {
     /// # Cancel safety
     /// If the future is dropped, the append may still be committed.
     pub async fn append(&self, records: &[Record]) -> Result<ShardAppended, ClientError> {
-        let shard = self.of_records(records)?.unwrap_or_else(|| self.next_shard());
+        let rerouted = self.route_tombstones(records).await?;
+        let (shard, records) = match &rerouted {
+            Some((shard, records)) => (*shard, &records[..]),
+            None => (self.of_records(records)?.unwrap_or_else(|| self.next_shard()), records),
+        };
         Ok(ShardAppended { shard: shard.shard_number(), appended: shard.append(records).await? })
     }
 
@@ -216,7 +220,11 @@ impl Topic {
     /// # Cancel safety
     /// If the future is dropped, the append may still be committed. Retry with the same `id`.
     pub async fn append_once(&self, id: &str, records: &[Record]) -> Result<ShardAppended, ClientError> {
-        let shard = self.of_records(records)?.unwrap_or_else(|| self.of_id(id));
+        let rerouted = self.route_tombstones(records).await?;
+        let (shard, records) = match &rerouted {
+            Some((shard, records)) => (*shard, &records[..]),
+            None => (self.of_records(records)?.unwrap_or_else(|| self.of_id(id)), records),
+        };
         Ok(ShardAppended { shard: shard.shard_number(), appended: shard.append_once(id, records).await? })
     }
 

@@ -1,6 +1,7 @@
 //! Topics: creating, deleting and finding them, and writing to and reading from all their shards.
 
 mod handle;
+mod kafka_keys;
 mod manage;
 mod producer;
 mod resume;

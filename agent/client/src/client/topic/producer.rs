@@ -1,9 +1,11 @@
 //! The producer of a topic, which appends each record of an input exactly once, across retries and restarts.
 
 use super::handle::{ShardError, Topic};
+use super::kafka_keys::TombstoneRouter;
 use super::resume::InputRoute;
 use crate::client::append::ordered::{IN_FLIGHT_BYTES_DEFAULT, Pending};
 use crate::client::append::resumable::InputWriter;
+use crate::client::append::resumable::ProducerScope;
 use crate::client::error::ClientError;
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::record::Record;
@@ -64,6 +66,7 @@ pub struct TopicProducer {
     window: VecDeque<InFlight>,
     window_bytes: usize,
     failure: Option<TopicProducerError>,
+    tombstones: TombstoneRouter,
 }
 
 #[derive(Clone, Debug)]
@@ -142,7 +145,7 @@ impl Topic {
     /// # Cancel safety
     /// If the future is dropped, the producer may still be opened in some shards, and its previous owner fenced.
     pub async fn producer(&self, name: &str) -> Result<TopicProducer, ShardError> {
-        let resumed = self.resume(name, "records").await?;
+        let resumed = self.resume(name, ProducerScope::Own, "records").await?;
         let stored: Vec<Progress> =
             resumed.iter().map(|shard| shard.state.stored.map(|stored| stored.progress).unwrap_or_default()).collect();
         let writers = self.shards().iter().zip(resumed).map(|(client, resumed)| client.input_writer(resumed));
@@ -160,6 +163,7 @@ impl Topic {
             window: VecDeque::new(),
             window_bytes: 0,
             failure: None,
+            tombstones: TombstoneRouter::default(),
         })
     }
 }
@@ -235,6 +239,9 @@ impl TopicProducer {
         let value_max = self.topic.shards()[index].value_max(std::slice::from_ref(record)).await;
         record.check(value_max).map_err(|why| TopicProducerError::Invalid { why: why.to_string() })?;
         let is_new = progress.lines > self.stored[index].lines;
+        if is_new {
+            self.check_tombstone(record, index).await?;
+        }
         if self.is_verified() {
             self.submit(record, index, progress).await?;
         } else if self.stored.iter().any(|stored| stored.lines == progress.lines && stored.hash != progress.hash) {
@@ -250,6 +257,18 @@ impl TopicProducer {
         }
         self.sent = progress;
         Ok(is_new)
+    }
+
+    /// Refuses a tombstone that would miss its key. It cannot be rerouted, because each run must choose the same shard.
+    async fn check_tombstone(&mut self, record: &Record, index: usize) -> Result<(), TopicProducerError> {
+        let why = match self.tombstones.route(&self.topic, record).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(_)) => {
+                "Kafka's producers have put its key into another shard; delete it with `Topic::append`".into()
+            }
+            Err(error) => format!("it cannot go to shard {}: {error}", self.topic.shards()[index].shard_number()),
+        };
+        Err(TopicProducerError::Invalid { why })
     }
 
     /// Submits the backlog if the input is verified. Cancel safe: a record is dequeued only after it was submitted.

@@ -4,7 +4,7 @@
 //! skips by shard, and has verified its input once it has passed the shard that is furthest ahead.
 
 use super::handle::{ShardError, Topic};
-use crate::client::append::resumable::Resumed;
+use crate::client::append::resumable::{ProducerScope, Resumed};
 use crate::client::error::ClientError;
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::limits::shown;
@@ -52,11 +52,11 @@ impl Topic {
     /// `format` describes how the input is turned into records. It becomes part of the stored hashes, so that a run that
     /// would route the same input differently, or send it to a single shard, counts as another input.
     #[doc(hidden)]
-    pub async fn resume(&self, name: &str, format: &str) -> Result<Vec<Resumed>, ShardError> {
+    pub async fn resume(&self, name: &str, scope: ProducerScope, format: &str) -> Result<Vec<Resumed>, ShardError> {
         let salt = xxh3_128(format!("topic {format}").as_bytes());
         let mut requests = JoinSet::new();
         for client in self.shards() {
-            let (client, name) = (client.clone(), name.to_owned());
+            let (client, name) = (client.in_scope(scope), name.to_owned());
             requests.spawn(async move { (client.shard_number(), client.resume(&name).await) });
         }
         let mut results = requests.join_all().await;

@@ -47,7 +47,8 @@ impl Topic {
     /// Returns a [`TopicTail`] that reads the records selected by `from`.
     ///
     /// `from` applies to each shard: [`Start::BeforeEnd`] with 10 returns up to ten records of each. If `from` has a
-    /// key, only the shard of that key is read.
+    /// key, all shards are searched, because Kafka's producers can put it into any. An offset refers to the shard of
+    /// [`of_key`](Self::of_key), so with one, only that shard is read.
     ///
     /// # Errors
     /// Returns [`ClientError::Invalid`] if `from` has an offset but no key, because each shard has its own offsets. Use
@@ -87,7 +88,7 @@ impl Topic {
             let why = format!("shard {other} is not part of the topic {}; start without its position", self.name());
             return Err(ClientError::Invalid { why });
         }
-        let clients = key.map_or(self.shards(), |key| std::slice::from_ref(self.of_key(key)));
+        let clients = key.filter(|_| has_offset).map_or(self.shards(), |key| std::slice::from_ref(self.of_key(key)));
         let (mut tails, group) = (Tails::default(), (clients.len() > 1).then_some(new_nonce()?));
         for client in clients {
             let start = positions.get(&client.shard_number()).map_or(from.start, |offset| Start::Offset(*offset));

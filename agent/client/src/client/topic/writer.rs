@@ -1,6 +1,7 @@
 //! Routes records to the shards of a topic, with one ordered writer for each shard.
 
 use super::handle::{ShardAppended, Topic};
+use super::kafka_keys::TombstoneRouter;
 use crate::client::append::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, Stopped};
 use quorate_protocol::record::Record;
 use std::pin::Pin;
@@ -43,6 +44,7 @@ pub struct TopicWriter {
     /// One writer for each shard, in the topic's order.
     writers: Vec<OrderedWriter>,
     run: Run,
+    tombstones: TombstoneRouter,
 }
 
 /// The records without a key that were last sent to one shard.
@@ -125,7 +127,12 @@ impl Topic {
     pub fn writer_within(&self, bytes: usize) -> TopicWriter {
         let part = bytes / self.shards().len();
         let writers = self.shards().iter().map(|shard| shard.deduplicating_writer_within(part)).collect();
-        TopicWriter { topic: self.clone(), writers, run: Run { index: self.next_index(), records: 0, bytes: 0 } }
+        TopicWriter {
+            topic: self.clone(),
+            writers,
+            run: Run { index: self.next_index(), records: 0, bytes: 0 },
+            tombstones: TombstoneRouter::default(),
+        }
     }
 }
 
@@ -137,13 +144,19 @@ impl TopicWriter {
     /// reported without a leader.
     ///
     /// # Errors
-    /// Fails if the record's shard has stopped. The record is then not appended, and the writer remains usable for other
+    /// Fails if the record's shard has stopped, or if no single shard holds the key of a tombstone in a topic that Kafka's
+    /// producers write. The record is then not appended, and the writer remains usable for other
     /// shards.
     ///
     /// # Cancel safety
     /// This method is cancel safe: if the future is dropped, the record was not submitted.
     pub async fn send(&mut self, record: &Record) -> Result<ShardPending, ShardStopped> {
         let index = self.index_for(record);
+        let rerouted = self.tombstones.route(&self.topic, record).await.map_err(|cause| ShardStopped {
+            shard: self.topic.shards()[index].shard_number(),
+            stopped: Stopped::new(0, cause),
+        })?;
+        let (index, record) = rerouted.as_ref().map_or((index, record), |(index, record)| (*index, record));
         let shard = self.topic.shards()[index].shard_number();
         let sent = self.writers[index].send(std::slice::from_ref(record)).await;
         let pending = sent.map_err(|stopped| ShardStopped { shard, stopped })?;

@@ -1,13 +1,13 @@
 //! The routes below `kv`. A key's `ModifyIndex` is its revision plus one, because `cas=0` means that it is absent.
 
 use super::call::Call;
-use super::key_index::{KeyRange, changes};
+use super::key_index::KeyRange;
 use super::reply::{Error, Reply};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::{ClientError, Kv, ReadLevel};
 use quorate_protocol::codec::base64;
-use quorate_protocol::kv::{Change, ChangeKind, Compare, KeyValue, STORE_DEFAULT};
+use quorate_protocol::kv::{Compare, KeyValue, STORE_DEFAULT};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,28 +63,12 @@ async fn list(call: &Call, store: &Kv) -> Result<(Keys, u64), Error> {
     let _search = call.caller.quota.searches.wait_for(1).await;
     let request = store.list_builder(&call.name);
     let request = if call.has("keys") { request.keys_only() } else { request };
-    let mut page = request.clone().page().await?;
-    let start = page.next_revision;
-    let mut keys = Keys::new();
-    let mut bytes = 0;
-    loop {
-        bytes += page.keys.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>();
-        if bytes > LIST_BYTES_MAX {
-            let what = format!("lists above {} MiB", LIST_BYTES_MAX >> 20);
-            return Err(Error::unsupported(what, "use a longer prefix, or `quorate kv export`"));
-        }
-        keys.extend(page.keys.drain(..).map(|it| (it.key.clone(), it)));
-        let Some((last, _)) = keys.last_key_value().filter(|_| page.more) else { break };
-        page = request.clone().after(last).not_before(page.next_revision).page().await?;
+    let page = request.snapshot(usize::MAX, LIST_BYTES_MAX).await?;
+    if page.more {
+        let what = format!("lists above {} MiB", LIST_BYTES_MAX >> 20);
+        return Err(Error::unsupported(what, "use a longer prefix, or `quorate kv export`"));
     }
-    // The earlier pages lack the changes up to the last one.
-    let mut apply = |Change { kind, key, value, revision, .. }| match kind {
-        ChangeKind::Put => drop(keys.insert(key.clone(), KeyValue { key, value, revision, ttl: None })),
-        ChangeKind::DeletePrefix => keys.retain(|other, _| !other.starts_with(&key)),
-        _ => drop(keys.remove(&key)),
-    };
-    changes(&call.caller.client, &call.name, start).replay_until(page.next_revision, &mut apply).await?;
-    Ok((keys, page.next_revision))
+    Ok((page.keys.into_iter().map(|it| (it.key.clone(), it)).collect(), page.next_revision))
 }
 
 fn render(call: &Call, mut keys: Keys) -> Response {

@@ -22,6 +22,7 @@ use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Expec
 use quorate_primitives::text;
 use quorate_protocol::kv::{STORE_DEFAULT, check_store};
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, check_stream, shown};
+use quorate_protocol::record::kafka::NULL_VALUE;
 use quorate_protocol::record::{self, Record, Stored, add_to_batch, encode_batch, outlines};
 use quorate_protocol::topics::shard_index;
 use serde::{Deserialize, Serialize};
@@ -246,8 +247,13 @@ async fn send<P: Sync>(
     refuse_all(call, "conditions are parameters, such as expect_stream_next")?;
     let first = outlines(batch).into_iter().flatten().flatten().find_map(|it| Some((it.stream, it.key().ok()?)));
     let options = options.resolve(call.idempotency_key()?, first.unwrap_or_default())?;
-    let log = choose_log(call.logs(target).await?, batch, origins, &options)?;
-    let appended = log.append_batch(&options, batch, record::count(batch).unwrap_or(0) as usize).await;
+    let logs = call.logs(target).await?;
+    let rerouted = if origins.iter().all(Option::is_none) { reroute_tombstone(&logs, batch).await? } else { None };
+    let (log, batch) = match rerouted {
+        Some(rerouted) => rerouted,
+        None => (choose_log(logs, batch, origins, &options)?, batch.clone()),
+    };
+    let appended = log.append_batch(&options, &batch, record::count(&batch).unwrap_or(0) as usize).await;
     let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(|error| match error {
         ClientError::Expired { .. } if log.shard_number() > 0 => {
             let shard = log.shard_number();
@@ -257,6 +263,19 @@ async fn send<P: Sync>(
         error => Problem::of_write(error),
     })?;
     Ok(Json(AppendedObject { v: 1, first, last, term, time: time(micros, 6), deduped, shard: log.shard_number() }))
+}
+
+/// Returns the shard and the batch for a tombstone whose key Kafka's producers have put into another shard.
+async fn reroute_tombstone(logs: &Logs, batch: &Bytes) -> Result<Option<(Client, Bytes)>, Problem> {
+    let Logs::Topic(topic, timeout) = logs else { return Ok(None) };
+    if !outlines(batch).into_iter().flatten().flatten().any(|it| it.headers() > 0 && it.header(NULL_VALUE).is_some()) {
+        return Ok(None);
+    }
+    let records: Vec<_> = record::decode_batch(batch).into_iter().flatten().map(|stored| stored.record).collect();
+    let rerouted = topic.route_tombstones(&records).await.map_err(Problem::of_idempotent_write)?;
+    let Some((shard, records)) = rerouted else { return Ok(None) };
+    let batch = record::encode_batch(records.iter()).map_err(|why| Problem::usage(why.to_string(), "correct it"))?;
+    Ok(Some((shard.with_timeout(*timeout), batch)))
 }
 
 /// Chooses a topic's shard by the keys, or else so that a repeated request gets the same one.

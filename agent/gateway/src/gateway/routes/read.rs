@@ -40,7 +40,7 @@ pub(super) fn routes() -> Routes {
 async fn read(call: Call<(ReadParams, PageParams, TargetParams)>) -> Result<Response, Problem> {
     let (read, page, target) = &call.params;
     let page = page.start((&call.caller.quota, call.client.timeout()), WAIT_MAX, read.values)?;
-    page.read(read.locate(&call, target, None).await?).await
+    page.read(read.locate(&call, target, None, false).await?).await
 }
 
 /// Follows records as Server-Sent Events.
@@ -59,7 +59,7 @@ async fn follow(call: Call<(ReadParams, TargetParams)>) -> Response {
     let (read, target) = &call.params;
     let open = async {
         let resume = call.header(&LAST_EVENT_ID)?.filter(|id| !id.is_empty());
-        let located = read.locate(&call, target, resume).await?;
+        let located = read.locate(&call, target, resume, true).await?;
         if located.cursor.positions.iter().any(|position| position.until.is_some()) {
             return Err(Problem::usage("a range has nothing to follow", "read it with GET /v1/records"));
         }

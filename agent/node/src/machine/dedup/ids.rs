@@ -4,8 +4,11 @@
 //! within its deduplication window; see [`IdempotencyKeys::has_capacity`].
 
 use super::super::cow_map::CowMap;
+use super::super::sections::ExtraSection;
 use super::append_position::AppendPosition;
 use quorate_protocol::access::team_of;
+use quorate_protocol::codec;
+use quorate_protocol::record::fingerprint::Fingerprint;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, VecDeque};
@@ -30,7 +33,10 @@ pub(crate) struct Item {
     pub(super) is_brief: bool,
     /// When the append happened, in seconds on a clock that advances only while the log has a leader.
     pub(super) since_s: u32,
-    pub(super) place: AppendPosition,
+    pub(crate) place: AppendPosition,
+    /// Saved in a checkpoint section of its own. Short-lived keys and those from below feature level 14 have none.
+    #[serde(skip)]
+    pub(crate) fingerprint: Option<Fingerprint>,
 }
 
 /// Hashes the idempotency key `id` of client `who`. The upper bits identify the client, so that keys can be counted per
@@ -77,8 +83,7 @@ impl IdempotencyKeys {
         self.long_lived.iter().chain(self.short_lived.iter())
     }
 
-    /// Returns the position of the append with this idempotency key.
-    pub(crate) fn get(&self, id: u128) -> Option<&AppendPosition> {
+    pub(crate) fn get(&self, id: u128) -> Option<&Item> {
         self.long_lived.get(id).or_else(|| self.short_lived.get(id))
     }
 
@@ -121,6 +126,23 @@ impl IdempotencyKeys {
     }
 }
 
+/// The fingerprints of the keys that have one, from feature level 14 on. An item is a key and its fingerprint.
+impl ExtraSection<0x801C> for IdempotencyKeys {
+    fn items(&self) -> usize {
+        self.long_lived.fingerprints
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut items = self.long_lived.iter().filter_map(|item| Some((item.id, item.fingerprint?)));
+        items.try_for_each(|item| sink(&codec::encode(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        let (id, fingerprint) = codec::decode(item, "fingerprint").ok()?;
+        self.long_lived.set_fingerprint(id, fingerprint)
+    }
+}
+
 /// A FIFO table of either long-lived or short-lived idempotency keys. Cloning takes microseconds.
 #[derive(Clone, Debug)]
 pub struct Table {
@@ -136,6 +158,8 @@ pub struct Table {
     numbers: CowMap<u128, u64>,
     /// The number of keys per client.
     counts: BTreeMap<u32, u32>,
+    /// The number of keys that have a fingerprint.
+    fingerprints: usize,
 }
 
 /// Compares the keys only. The page boundaries are ignored, because they depend on when this process started.
@@ -150,7 +174,7 @@ impl Eq for Table {}
 impl Table {
     pub(crate) fn new(max: usize) -> Self {
         let (pages, numbers, counts) = Default::default();
-        Self { max, len: 0, pages, evicted: 0, oldest: 0, numbers, counts }
+        Self { max, len: 0, pages, evicted: 0, oldest: 0, numbers, counts, fingerprints: 0 }
     }
 
     pub(crate) fn capacity(&self) -> u64 {
@@ -179,7 +203,7 @@ impl Table {
     #[cfg(test)]
     pub(crate) fn insert_for_test(&mut self, id: u128, since_s: u32) {
         let place = AppendPosition { first: 0, count: 1, term: 1, time: 0, lamport: 0 };
-        self.insert(Item { id, is_brief: false, since_s, place });
+        self.insert(Item { id, is_brief: false, since_s, place, fingerprint: None });
     }
 
     fn iter(&self) -> impl Iterator<Item = &Item> {
@@ -192,9 +216,16 @@ impl Table {
         self.pages.get(at / PAGE)?.get(at % PAGE)
     }
 
-    fn get(&self, id: u128) -> Option<&AppendPosition> {
+    fn get(&self, id: u128) -> Option<&Item> {
         let number = *self.numbers.get(&id)?;
-        self.nth((number - self.oldest) as usize).map(|item| &item.place)
+        self.nth((number - self.oldest) as usize)
+    }
+
+    /// Returns `None` if the key is unknown or has a fingerprint already.
+    fn set_fingerprint(&mut self, id: u128, fingerprint: Fingerprint) -> Option<()> {
+        let at = self.evicted + (*self.numbers.get(&id)? - self.oldest) as usize;
+        let item = Arc::make_mut(self.pages.get_mut(at / PAGE)?).get_mut(at % PAGE)?;
+        item.fingerprint.replace(fingerprint).is_none().then(|| self.fingerprints += 1)
     }
 
     fn has_capacity(&self, client: u32, in_flight: usize, now_s: u32, window_s: u32) -> bool {
@@ -221,11 +252,13 @@ impl Table {
         }
         self.numbers.set::<u128>(item.id, self.oldest + self.len as u64);
         self.len += 1;
+        self.fingerprints += usize::from(item.fingerprint.is_some());
         *self.counts.entry(client_of(item.id)).or_default() += 1;
     }
 
     fn evict_oldest(&mut self) {
-        let Some(Item { id, .. }) = self.nth(0).copied() else { return };
+        let Some(Item { id, fingerprint, .. }) = self.nth(0).copied() else { return };
+        self.fingerprints -= usize::from(fingerprint.is_some());
         self.numbers.remove(&id);
         if let Some(count) = self.counts.get_mut(&client_of(id)) {
             *count -= 1;
@@ -247,7 +280,7 @@ mod tests {
 
     fn item(id: u128, since_s: u32) -> Item {
         let position = AppendPosition { first: id as u64, count: 1, term: 1, time: 2, lamport: 3 };
-        Item { id, is_brief: false, since_s, place: position }
+        Item { id, is_brief: false, since_s, place: position, fingerprint: None }
     }
 
     #[test]
@@ -270,8 +303,8 @@ mod tests {
         }
         assert_eq!((table.len, table.pages.len()), (most, 4));
         assert_eq!(table.get(id(PAGE + 4)), None);
-        assert_eq!(table.get(id(PAGE + 5)).map(|position| position.first), Some(id(PAGE + 5) as u64));
-        assert_eq!(copy.get(id(0)).map(|position| position.first), Some(0), "a copy keeps what it had");
+        assert_eq!(table.get(id(PAGE + 5)).map(|item| item.place.first), Some(id(PAGE + 5) as u64));
+        assert_eq!(copy.get(id(0)).map(|item| item.place.first), Some(0), "a copy keeps what it had");
         // A table rebuilt from the same keys is equal, even though its page boundaries differ.
         let mut again = Table::new(most);
         table.iter().for_each(|item| again.insert(*item));

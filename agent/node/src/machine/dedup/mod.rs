@@ -16,6 +16,7 @@ use super::traits::{ApplyContext, Machine};
 pub(crate) use append_position::AppendPosition;
 pub(crate) use epoch::Epoch;
 use ids::IdempotencyKeys;
+pub(crate) use ids::Item as StoredId;
 pub use ids::{SHORT_LIVED_WINDOW_S, Table as IdTable, client_range, hash_of};
 use producers::{Producer, Producers};
 use quorate_protocol::append_options::OpenProducerRequest;
@@ -83,7 +84,8 @@ impl Machine for DedupState {
                         (AppendPosition::of(header, offset, dedup_header.count), dedup_header.lease_clock_s);
                     match dedup_header.key {
                         DedupSource::Id { id, is_brief } => {
-                            self.ids.insert(ids::Item { id, is_brief, since_s, place: position })?
+                            let fingerprint = dedup_header.fingerprint;
+                            self.ids.insert(ids::Item { id, is_brief, since_s, place: position, fingerprint })?
                         }
                         DedupSource::Producer { id, token, at } => {
                             let progress = dedup_header.progress;

@@ -42,7 +42,7 @@ impl TestLog {
             join_with_dedup_header(
                 &mut joined,
                 &batch,
-                &DedupHeader { key: *by, commit: None, progress, count: 2, lease_clock_s: 7 },
+                &DedupHeader { key: *by, commit: None, progress, fingerprint: None, count: 2, lease_clock_s: 7 },
             )
             .unwrap();
         }
@@ -122,7 +122,7 @@ fn dedup_state_tracks_appends_and_survives_checkpoint() {
     log.append(&[id(1), producer(0), id(2)]).unwrap();
     log.append(&[producer(2)]).unwrap();
     let expected = AppendPosition { first: 6, count: 2, term: 3, time: 1_004, lamport: 14 };
-    assert_eq!((log.0.once.ids.get(2), log.0.once.ids.get(3)), (Some(&expected), None));
+    assert_eq!((log.0.once.ids.get(2).map(|it| &it.place), log.0.once.ids.get(3)), (Some(&expected), None));
 
     let mut loaded = DedupState::default();
     let mut items = 0;

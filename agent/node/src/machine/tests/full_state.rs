@@ -1,5 +1,7 @@
 //! A log that leaves something in every section of a checkpoint.
 
+use std::collections::BTreeMap;
+
 use crate::id_for_tests::node_id;
 use crate::machine::State;
 use crate::machine::absences::{Absence, AbsenceChanges};
@@ -64,6 +66,8 @@ impl FullLog {
         self.state.load(0x8018, &codec::encode(&(id_of("group"), note))).unwrap();
         self.state.load(0x8019, &codec::encode(&(id_of("reader"), 2))).unwrap();
         self.state.load(0x801B, &2_u64.to_le_bytes()).unwrap();
+        let summary = BTreeMap::from([("Summary", (0, true))]);
+        self.state.load(0x801D, &codec::encode(&summary)).unwrap();
         self.state.keep.compaction.requested = Some(LogIndex(1));
         self.state.keep.compaction.postponed_since_us = Some(1);
         self.state
@@ -107,7 +111,7 @@ impl FullLog {
         for at in 0..2 {
             let key = DedupSource::Producer { id, token, at };
             let progress = Some(Progress { lines: at + 1, hash: 9 });
-            let header = DedupHeader { key, commit: None, progress, count: 1, lease_clock_s: 1 };
+            let header = DedupHeader { key, commit: None, progress, fingerprint: None, count: 1, lease_clock_s: 1 };
             let mut batch = BytesMut::new();
             join_with_dedup_header(&mut batch, &records, &header).unwrap();
             self.append(batch);

@@ -6,7 +6,8 @@ use crate::machine::log::LogMachine;
 use crate::machine::retention::RetentionState;
 use crate::machine::sections::Section;
 use crate::machine::{COMMAND_HANDLERS, SECTIONS, State};
-use std::collections::BTreeSet;
+use quorate_protocol::codec;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the sections except those that only old backups have.
 fn written_sections() -> impl Iterator<Item = &'static Section<State>> {
@@ -19,9 +20,17 @@ fn saved(state: &State) -> CapturedSections {
     sections
 }
 
+/// Adds an idempotency key with a fingerprint. The golden file has the section of the keys without it.
+fn with_fingerprint(mut state: State) -> State {
+    let key = BTreeMap::from([("Id", (7_u128, false, 0, (0, 1, 1, 0, 0)))]);
+    state.load(8, &codec::encode(&key)).unwrap();
+    state.load(0x801C, &codec::encode(&(7_u128, (1, 2, 3)))).unwrap();
+    state
+}
+
 #[test]
 fn checkpoint_sections_are_saved_in_ascending_order() {
-    let sections = saved(&FullLog::new().complete_state()).0;
+    let sections = saved(&with_fingerprint(FullLog::new().complete_state())).0;
     let kinds: Vec<u16> = sections.iter().filter(|(.., items)| !items.is_empty()).map(|(kind, ..)| *kind).collect();
     assert!(kinds.is_sorted_by(|earlier, later| earlier < later), "{kinds:#x?}");
     for section in written_sections() {
@@ -36,6 +45,7 @@ fn checkpoint_sections_are_saved_in_ascending_order() {
 #[test]
 fn sections_restore_the_whole_state() {
     let FullLog { entries, state } = FullLog::new();
+    let state = with_fingerprint(state);
     let last = entries.last().unwrap().header();
     // A checkpoint's first section has these positions.
     let mut loaded =

@@ -17,6 +17,7 @@
 pub(super) mod appends;
 mod commands;
 pub(super) mod confirmations;
+pub(crate) mod id_scope;
 pub(crate) mod keys;
 pub(super) mod latency;
 mod leader_requests;

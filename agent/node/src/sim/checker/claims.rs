@@ -69,7 +69,7 @@ impl InvariantChecker {
         match claim {
             Claim::Keys(KeysRequest { store, action: Action::Read(level, query), .. }, body) => {
                 let first = match level {
-                    ReadLevel::Linear => self.offset_after(from),
+                    ReadLevel::Linear | ReadLevel::Auto => self.offset_after(from),
                     ReadLevel::After(revision) => revision + 1,
                     ReadLevel::Committed => 0,
                 };

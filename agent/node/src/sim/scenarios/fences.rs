@@ -39,7 +39,8 @@ fn epoch_from_before_level_11_fences_older_ones_before_it_appends_again() {
         // At this level, the older epoch can still append after the newer one.
         for epoch in [1, 0] {
             let key = DedupSource::Producer { id: ids[epoch], token: tokens[epoch], at: 0 };
-            let header = DedupHeader { key, commit: None, progress: None, count: 1, lease_clock_s: 0 };
+            let header =
+                DedupHeader { key, commit: None, progress: None, fingerprint: None, count: 1, lease_clock_s: 0 };
             let mut joined = BytesMut::new();
             join_with_dedup_header(&mut joined, &batch(10 * epoch as u64, 1), &header).unwrap();
             history.push_batch(1, joined);

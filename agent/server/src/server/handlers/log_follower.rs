@@ -12,6 +12,7 @@ use crate::server::process_state::Handlers;
 use crate::server::rpc::context::{Context, TimedEvent, stopped};
 use crate::server::rpc::tail::catch_up;
 use crate::server::wall_clock::now_us;
+use quorate_protocol::api::ReadLevel;
 use quorate_protocol::api::{Code, RequestKind, ResponseKind, Start, TailFrom};
 use quorate_protocol::events::{EVENTS_STREAM, Event, UserEvent};
 use quorate_protocol::log;
@@ -224,7 +225,8 @@ impl RecordFollower {
             None => Start::End,
         };
         let only = subscription.only_stream().cloned();
-        let from = TailFrom { start, follow: true, stream: only, hops: 1, ..TailFrom::default() };
+        let from =
+            TailFrom { start, follow: true, stream: only, hops: 1, read: ReadLevel::Committed, ..TailFrom::default() };
         stream.send(Request::Tail(from).encode(0)).await.map_err(|error| error.to_string())?;
         let (mut stop, mut published) = (self.context.stop.clone(), self.context.published.clone());
         loop {

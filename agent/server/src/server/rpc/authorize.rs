@@ -21,6 +21,7 @@ use quorate_protocol::api::group_offsets::{CommitNoteProtocol, GroupOffsetProtoc
 use quorate_protocol::api::idle::{
     Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, StoredGroupProtocol,
 };
+use quorate_protocol::api::kafka_keys::KafkaKeyProtocol;
 use quorate_protocol::api::kafka_lookup::LookupProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
@@ -283,7 +284,7 @@ fn check_batch(team: &mut Team, batch: &[u8]) -> Result<(), Failure> {
 
 fn check_options(rights: &Rights, options: &AppendOptions) -> Result<Verdict, Failure> {
     // Fails to compile if there is a new option, which may need a right.
-    let AppendOptions { once: _, expect, commit, progress: _, merged: _ } = options;
+    let AppendOptions { once: _, expect, commit, progress: _, merged: _, is_shared: _ } = options;
     for expect in expect {
         match expect {
             Expect::Next(_) => {}
@@ -433,7 +434,9 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
                 (Right::Read, Namespace::Locks, lock.name)
             }
         },
-        (LevelProtocol::ID | AllowanceProtocol::ID | LookupProtocol::ID, true) => return Ok(Verdict::Report),
+        (LevelProtocol::ID | KafkaKeyProtocol::ID | AllowanceProtocol::ID | LookupProtocol::ID, true) => {
+            return Ok(Verdict::Report);
+        }
         (DeletionProtocol::ID, true) => (Right::Read, Namespace::Streams, decode(body)?),
         (CommitNoteProtocol::ID, true) => (Right::Read, Namespace::Consumers, decode(body)?),
         (GroupOffsetProtocol::ID | StoredGroupProtocol::ID, true) => {

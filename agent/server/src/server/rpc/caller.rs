@@ -18,7 +18,8 @@ pub(in crate::server) struct Caller {
     pub(super) principal: Principal,
     /// The credential that the caller has proven. `None` if another agent vouches for the caller.
     pub(super) key: Option<CredentialId>,
-    /// `NAME`, or `TEAM/NAME` for a team's member. Each has its own namespace of idempotency keys and producers.
+    /// `NAME`, or `TEAM/NAME` for a team's member. Each has its own scope of producers and, except for agents, of
+    /// idempotency keys.
     pub(super) name: Arc<str>,
     /// The full identity, for log lines and error messages.
     pub(super) description: Arc<str>,

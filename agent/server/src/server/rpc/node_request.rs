@@ -5,9 +5,10 @@ use quorate_node::machine::dedup::hash_of;
 use quorate_node::node::RequestBody;
 use quorate_protocol::api::progress::ProducerLookup;
 use quorate_protocol::api::{
-    Append, Code, ConsumerRequest, Failure, MachineRequest, OpenProducerRequest, Protocol, RequestKind, WorkerRequest,
-    not_applied, read_failed,
+    Append, Code, ConsumerRequest, Failure, Idempotency, MachineRequest, OpenProducerRequest, Protocol, RequestKind,
+    WorkerRequest, not_applied, read_failed,
 };
+use quorate_protocol::append_options::SHARED_SCOPE;
 use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockProtocol};
 use quorate_protocol::kv::request::Action;
@@ -31,18 +32,31 @@ pub(super) fn check_pipelined(request: &Request) -> Result<(), Failure> {
     }
 }
 
-/// Converts a request that has passed [`check_pipelined`], and replaces any origin that it claims with `caller`.
+/// Converts a request that has passed [`check_pipelined`], and replaces any origin that it claims with `caller`. Only
+/// a caller with an agent's certificate may claim the [`SHARED_SCOPE`], and only for producers.
 pub(super) fn to_node_request(caller: &Caller, request: Request) -> Result<RequestBody, Failure> {
-    let attribute = |append| Append { hops: 0, on_behalf_of: caller.name.clone(), ..append };
+    let attribute = |append, on_behalf_of| Append { hops: 0, on_behalf_of, ..append };
+    let may_share = |claimed: &str| claimed == SHARED_SCOPE && caller.is_agent();
     match request {
-        Request::Append(append) => Ok(RequestBody::Append(attribute(append))),
-        Request::OnTerms(append, options) => Ok(RequestBody::AppendOnTerms(attribute(append), options)),
+        Request::Append(append) => Ok(RequestBody::Append(attribute(append, caller.name.clone()))),
+        Request::OnTerms(append, mut options) => {
+            options.is_shared =
+                caller.is_agent() && matches!(options.once, Some(Idempotency::Id { is_brief: false, .. }));
+            let is_input =
+                matches!(options.once, Some(Idempotency::Producer { .. })) && may_share(&append.on_behalf_of);
+            let name = if is_input { &append.on_behalf_of } else { &caller.name }.clone();
+            Ok(RequestBody::AppendOnTerms(attribute(append, name), options))
+        }
         Request::Ask(mut ask) => {
-            if let Some(name) = client_name(&mut ask) {
+            let concerns_producers = matches!(ask, RequestKind::Open { .. } | RequestKind::Producers { .. });
+            if let Some(name) = client_name(&mut ask).filter(|name| !(concerns_producers && may_share(name))) {
                 *name = caller.name.to_string();
             }
             if let Some(name) = member_name(&mut ask) {
                 *name = caller.team().map_or_else(String::new, |_| caller.name.to_string());
+            }
+            if caller.is_agent() {
+                share_id(&mut ask);
             }
             if caller.team().is_some() {
                 scope_session(&caller.name, &mut ask);
@@ -71,6 +85,16 @@ fn override_owner(admin: &Caller, request: &mut MachineRequest) -> Result<(), Fa
     log::info!("{} asks to end the lock {name} with the token {token} in the store {store}", admin.description);
     (request.client, request.overrides_owner) = (String::new(), false);
     Ok(())
+}
+
+/// Puts the idempotency key of a write of keys into the [`SHARED_SCOPE`].
+fn share_id(request: &mut RequestKind) {
+    if let RequestKind::Keys { request, .. } = request
+        && let Action::Write(write) = &mut request.action
+        && write.id.is_some()
+    {
+        write.client = SHARED_SCOPE.into();
+    }
 }
 
 /// Gives the key writes of the client `name` sessions of their own. The records of a store show the sessions of their

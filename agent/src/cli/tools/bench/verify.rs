@@ -8,7 +8,8 @@ use quorate_cli::load::keys::{KeyRange, STORE};
 use quorate_cli::load::payload::{Payload, STREAM};
 use quorate_cli::load::run::Outcome;
 use quorate_client::client::Client;
-use quorate_protocol::api::{ReadLevel, Start, TailFrom};
+use quorate_protocol::api::RecordFilter;
+use quorate_protocol::api::{Start, TailFrom};
 use quorate_protocol::kv::KeyValue;
 use quorate_protocol::record::Record;
 use quorate_protocol::record::kv::STORE_STREAM;
@@ -75,7 +76,7 @@ impl VerifyResult {
 pub(super) async fn read_back(client: &Client, from: u64, loads: Vec<Checker>) -> Result<VerifyResult, CliError> {
     let mut loads: BTreeMap<u64, Checker> = loads.into_iter().map(|load| (load.payload.run(), load)).collect();
     let start = Start::Offset(from);
-    let mut tail = client.tail(TailFrom { start, read: ReadLevel::Linear, ..TailFrom::default() });
+    let mut tail = client.tail_only(TailFrom { start, ..TailFrom::default() }, RecordFilter::with_internal());
     while let Some(item) = tail.next().await {
         let item = item.map_err(|e| find::error(e, false))?;
         if let Some(load) = Payload::run_of(&item.stored.record).and_then(|run| loads.get_mut(&run)) {

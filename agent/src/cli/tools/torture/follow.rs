@@ -6,6 +6,7 @@
 use super::notes::Shared;
 use quorate_client::client::{ReadLevel, Start, TailFrom};
 use quorate_client::mutex::lock;
+use quorate_protocol::api::RecordFilter;
 use quorate_protocol::history::{Level, Tail};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub(super) async fn follow(shared: Arc<Shared>, agent: usize) {
         let start = next.map_or(Start::First, Start::Offset);
         let request = TailFrom { start, follow: true, read: ReadLevel::Committed, ..TailFrom::default() };
         let mut tail = Tail { asked: shared.now(), level: Level::Committed, from: next, seen: Vec::new(), ended: None };
-        let mut items = client.tail(request);
+        let mut items = client.tail_only(request, RecordFilter::with_internal());
         loop {
             match timeout(POLL_INTERVAL, items.next()).await {
                 Ok(Some(Ok(item))) => {

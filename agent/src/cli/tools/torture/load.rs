@@ -14,6 +14,7 @@ use super::topic::{self, TestedShard};
 use crate::cli::output::{CliError, Exit};
 use quorate_client::client::{AppendOptions, Client, Idempotency, ReadLevel, Start, TailFrom};
 use quorate_client::mutex::lock;
+use quorate_protocol::api::RecordFilter;
 use quorate_protocol::history::{History, Level, Outcome, Read, Span, Tail};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -321,7 +322,7 @@ async fn tail(shared: Arc<Shared>, clients: Clients, mut rng: Rng) {
         let started = shared.now();
         let limit = started + millis(&mut rng, TAIL_MS);
         let mut tail = Tail { asked: started, level, from: Some(from), seen: Vec::new(), ended: None };
-        let mut items = client.tail(request);
+        let mut items = client.tail_only(request, RecordFilter::with_internal());
         while (tail.seen.len() as u64) < TAIL_RECORDS_MAX {
             let left = limit.saturating_sub(shared.now());
             match timeout(left, items.next()).await {

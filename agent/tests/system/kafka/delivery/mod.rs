@@ -154,7 +154,7 @@ fn every_reader_gets_the_records_of_every_writer_once_with_their_keys_in_order()
     let mut failures = read(&cluster, &before, READERS);
 
     let [backup, data] = [cluster.path("backup"), cluster.data("n1")].map(|path| path.to_str().unwrap().to_owned());
-    cluster.run_via("n1", &["backup", &backup, "--all"]).ok();
+    cluster.run_via("n1", &["backup", &backup]).ok();
     cluster.kill("n1");
     fs::remove_dir_all(&data).unwrap();
     cluster.run(&["restore", &backup, "--data", &data]).ok();

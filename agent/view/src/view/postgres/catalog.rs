@@ -116,7 +116,7 @@ impl Connection {
         let sql = format!("INSERT INTO {table} VALUES ($1, $2, $3, $4, $5, $6, $7, '[]') ON CONFLICT DO NOTHING");
         for cursor in cursors {
             let (row, [offset, number, token, build]) = (Cursor::row(name, cursor.shard), cursor.numbers());
-            let Cursor { log_id, stream, .. } = cursor;
+            let (log_id, stream) = (&cursor.log_id, &cursor.stream_column());
             if self.tx.execute(&sql, &[&row, log_id, stream, &offset, &number, &token, &build]).await? == 0 {
                 return Ok(false);
             }

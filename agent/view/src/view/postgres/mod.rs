@@ -98,6 +98,10 @@ impl From<Postgres> for Database {
 }
 
 impl Driver for Postgres {
+    fn names_stream(&self, stream: &str) -> bool {
+        self.effect.names_stream(stream)
+    }
+
     fn has_default_table(&self) -> bool {
         matches!(self.effect, Effect::DefaultTable { .. })
     }

@@ -128,7 +128,7 @@ pub(super) fn put_cursors(
         let objects = if cursor.shard.is_none() { objects.as_str() } else { "[]" };
         connection.execute(
             "INSERT INTO quorate_views VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
-            params![row, cursor.log_id, cursor.stream, offset, number, token, build, objects],
+            params![row, cursor.log_id, cursor.stream_column(), offset, number, token, build, objects],
         )?;
     }
     Ok(())

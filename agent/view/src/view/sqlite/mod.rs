@@ -79,6 +79,10 @@ impl From<Sqlite> for Database {
 }
 
 impl Driver for Sqlite {
+    fn names_stream(&self, stream: &str) -> bool {
+        self.effect.names_stream(stream)
+    }
+
     fn has_default_table(&self) -> bool {
         matches!(self.effect, Effect::DefaultTable { .. })
     }

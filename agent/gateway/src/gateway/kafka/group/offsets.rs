@@ -13,6 +13,7 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT, check_name, confirmed_topics, scoped};
 use crate::gateway::kafka::partition::{Partition, map_partitions, serve_partitions};
 use quorate_client::client::{Class, Client, ClientError, Code, Start};
+use quorate_protocol::api::ReadLevel;
 use quorate_protocol::api::group_offsets::CommitNoteProtocol;
 use quorate_protocol::api::{ConsumerRequest, TailFrom};
 use quorate_protocol::codec;
@@ -261,7 +262,12 @@ async fn next_sequence_number(Partition { log, stream, .. }: &Partition, positio
         Some(_) => {}
     }
     // This agent nearly always has the record, which saves a round trip to the leader.
-    let from = TailFrom { start: Start::Offset(position), stream: Some(stream.clone()), ..TailFrom::default() };
+    let from = TailFrom {
+        start: Start::Offset(position),
+        stream: Some(stream.clone()),
+        read: ReadLevel::Committed,
+        ..TailFrom::default()
+    };
     if let Some(Ok(item)) = log.tail(from).next().await {
         return Ok(item.stored.seq);
     }

@@ -211,7 +211,7 @@ impl Appends {
             }
             if pending.options.is_some() {
                 let count = record::count(&pending.append.batch).unwrap_or(0);
-                pending.build_dedup_header(count, cx.lease_clock.us());
+                pending.build_dedup_header(cx, count);
             }
             if self.batcher.full_bytes() >= waiting_bytes_max(cx) {
                 return fail(cx, &pending, too_many_uncommitted());

@@ -4,11 +4,14 @@ use crate::machine::consumers::id_of;
 use crate::machine::dedup::{Epoch, hash_of};
 use crate::machine::kafka_names::KafkaNames;
 use crate::machine::pins::reserved_for;
+use crate::node::context::Context;
 use crate::node::failures::not_applied;
+use crate::node::replica::id_scope::IdScope;
 use quorate_protocol::api::{Append, AppendOptions, Code, Commit, Expect, Failure, Idempotency};
 use quorate_protocol::limits;
 use quorate_protocol::record;
 use quorate_protocol::record::dedup_header::{ConsumerCommit, DedupHeader, DedupSource, can_add_header};
+use quorate_protocol::record::fingerprint::Fingerprint;
 use quorate_raft::{Mono, NodeId};
 
 /// The maximum number of preconditions per append.
@@ -50,6 +53,10 @@ pub(super) struct PendingOptions {
     pub(super) options: AppendOptions,
     /// The dedup header to write into the log. Set once the append reaches the leader.
     pub(super) dedup_header: Option<DedupHeader>,
+    /// The hash of the idempotency key in the [other scope](IdScope::other). Set with the header.
+    pub(super) other_id: Option<u128>,
+    /// Set with the header if the caller has chosen the idempotency key, even if the log cannot store it yet.
+    pub(super) fingerprint: Option<Fingerprint>,
 }
 
 impl PendingOptions {
@@ -61,7 +68,7 @@ impl PendingOptions {
             Some(appends) if *options == AppendOptions::merging(appends) => {
                 (None, appends.clamp(1, record::count(batch).unwrap_or(1)))
             }
-            _ => (Some(Box::new(Self { options: *options, dedup_header: None })), 1),
+            _ => (Some(Box::new(Self { options: *options, dedup_header: None, other_id: None, fingerprint: None })), 1),
         }
     }
 }
@@ -111,14 +118,17 @@ impl Pending {
         expected.any(|expect| matches!(expect, Expect::Machine { name, .. } if writes_only_to(name)))
     }
 
-    /// On the leader, builds the append's deduplication header. The header is timestamped with `lease_clock_us`, the
-    /// total time during which the log has had a leader.
-    pub(super) fn build_dedup_header(&mut self, count: u32, lease_clock_us: u64) {
+    /// On the leader, builds the deduplication header of an append of `count` records.
+    pub(super) fn build_dedup_header(&mut self, cx: &Context, count: u32) {
         let Some(on) = &mut self.options else { return };
         let Some(once) = &on.options.once else { return };
+        let scope = IdScope::of(cx, &self.append.on_behalf_of, on.options.is_shared);
         let by = match once {
             Idempotency::Id { id, is_brief } => {
-                DedupSource::Id { id: hash_of(&self.append.on_behalf_of, id), is_brief: *is_brief }
+                on.other_id = scope.other.map(|other| hash_of(other, id));
+                on.fingerprint =
+                    (!is_brief).then(|| Fingerprint::of_append(&self.append.on_behalf_of, &self.append.batch));
+                DedupSource::Id { id: hash_of(scope.current, id), is_brief: *is_brief }
             }
             Idempotency::Producer { name, token, at } => {
                 DedupSource::Producer { id: hash_of(&self.append.on_behalf_of, name), token: *token, at: *at }
@@ -131,8 +141,9 @@ impl Pending {
             key: by,
             commit: consumer_commit,
             progress: on.options.progress,
+            fingerprint: on.fingerprint.filter(|_| scope.stores_fingerprint),
             count,
-            lease_clock_s: (lease_clock_us / 1_000_000) as u32,
+            lease_clock_s: (cx.lease_clock.us() / 1_000_000) as u32,
         });
     }
 }

@@ -7,7 +7,7 @@
 
 use super::batcher::Batch;
 use super::key_writes::KeyWrites;
-use super::pending::{Part, Pending};
+use super::pending::{Part, Pending, PendingOptions};
 use super::reserved::ReservedStreams;
 use super::shares::StreamShares;
 use super::unapplied::{DedupKey, EarlierAppends, UnappliedEntries};
@@ -17,10 +17,11 @@ use crate::node::context::Context;
 use crate::node::context::leases::LockStatus;
 use crate::node::failures::{not_applied, older_epoch};
 use crate::node::host::Host;
+use crate::node::replica::id_scope::may_repeat;
 use crate::node::replica::shares::{CountCache, RetainedIds, Scope, Share, TableVersion};
 use crate::node::replica::verdict;
 use bytes::Bytes;
-use quorate_protocol::api::{Appended, Code, Conflict, Expect, Failure, OpenProducerResponse};
+use quorate_protocol::api::{Appended, Code, Conflict, Expect, Failure, OpenProducerResponse, REUSED_APPEND_ID};
 use quorate_protocol::record::dedup_header::{self, DedupSource};
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, mutant};
@@ -85,7 +86,7 @@ impl AppendValidator {
         let Some(on) = &pending.options else { return self.reserved.validate(&cx.state.pins, pending) };
         if let Some(dedup_header) = &on.dedup_header {
             let verdict = match dedup_header.key {
-                DedupSource::Id { id, is_brief } => self.check_idempotency_key(cx, earlier_keys, (id, is_brief)),
+                DedupSource::Id { id, is_brief } => self.check_idempotency_key(cx, on, earlier_keys, (id, is_brief)),
                 DedupSource::Producer { id, token, at } => self.check_producer(cx, pending, earlier, (id, token, at)),
             };
             if !matches!(verdict, Verdict::Write(())) {
@@ -121,14 +122,20 @@ impl AppendValidator {
     fn check_idempotency_key(
         &self,
         cx: &Context,
+        on: &PendingOptions,
         earlier_keys: &BTreeSet<DedupKey>,
         (id, is_brief): (u128, bool),
     ) -> Verdict {
         let ids = &cx.state.once.ids;
-        if let Some(original) = ids.get(id).filter(|_| !mutant!(RetryNotRecognised)) {
-            return Verdict::Done(duplicate_response(original));
+        let hashes = || [id].into_iter().chain(on.other_id);
+        if let Some(original) = hashes().find_map(|id| ids.get(id)).filter(|_| !mutant!(RetryNotRecognised)) {
+            if on.fingerprint.is_some_and(|fingerprint| !may_repeat(fingerprint, original)) {
+                let next = "give each write an id of its own";
+                return Verdict::Refused(not_applied(Code::Conflict, REUSED_APPEND_ID, next));
+            }
+            return Verdict::Done(duplicate_response(&original.place));
         }
-        if self.unapplied.has(DedupKey::Id(id)) || earlier_keys.contains(&DedupKey::Id(id)) {
+        if hashes().map(DedupKey::Id).any(|key| self.unapplied.has(key) || earlier_keys.contains(&key)) {
             return Verdict::Wait;
         }
         let in_flight_keys = self.unapplied.len() + earlier_keys.len();

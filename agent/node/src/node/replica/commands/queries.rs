@@ -16,6 +16,7 @@ use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
 use quorate_protocol::api::group_offsets::{CommitNoteProtocol, GroupOffsetProtocol};
 use quorate_protocol::api::idle::{IdleProtocol, StoredGroupProtocol};
+use quorate_protocol::api::kafka_keys::KafkaKeyProtocol;
 use quorate_protocol::api::kafka_lookup::{CreatedStreamProtocol, Lookup, LookupProtocol, StreamConfigProtocol};
 use quorate_protocol::api::pins::PinProtocol;
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
@@ -34,8 +35,10 @@ const QUERIES: &[&dyn EncodedQuery] = &[
         let now = at.view.now.min(Wall(query.now_us));
         Some(at.state.keep.old_until(query.age_us, now, at.view.lease_clock_us, i64::MAX))
     }),
-    // The Kafka ports and the clients of 0.1.5 take a refusal of this query for level 0.
     &Query::<LevelProtocol>::new(|at, ()| Some(at.state.registry.level())),
+    &Query::<KafkaKeyProtocol>::new(|at, ()| {
+        Some(at.state.log.contents.has_kafka_keys(at.state.keep.first()..at.state.log.next_offset()))
+    }),
     &Query::<GroupAdmissionProtocol>::new(|at, group| Some(kafka_groups::refusal(at.host, at.state, &group))),
     &Query::<DeletionProtocol>::new(|at, stream| Some(at.state.keep.deletions.deleted_end(at.view, &stream))),
     &Query::<RoundProtocol>::new(|at, request| {

@@ -5,6 +5,7 @@ use crate::node::context::Context;
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::kv::request::Outcome;
 use quorate_protocol::record::dedup_header::{DedupHeader, DedupSource, join_with_dedup_header};
+use quorate_protocol::record::fingerprint::Fingerprint;
 use quorate_protocol::record::kv::Kind;
 use quorate_protocol::record::kv_codec::{KvRecord, Ttl, WriteId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,6 +162,7 @@ pub(super) struct Plan<'a> {
 pub(super) struct UsedId {
     pub(super) hash: u128,
     pub(super) fingerprint: u32,
+    pub(super) contents: Option<Fingerprint>,
     pub(super) lease_clock_s: u32,
 }
 
@@ -229,11 +231,14 @@ impl Draft {
 
     fn encode(&mut self, record: KvRecord<'_>, id: Option<UsedId>) {
         self.records += 1;
-        let Some(UsedId { hash: id, fingerprint, lease_clock_s }) = id else { return record.encode(&mut self.payload) };
+        let Some(UsedId { hash: id, fingerprint, contents, lease_clock_s }) = id else {
+            return record.encode(&mut self.payload);
+        };
         self.effects.ids.insert(id);
         let (mut alone, key) = (BytesMut::new(), DedupSource::Id { id, is_brief: false });
         record.encode(&mut alone);
-        let header = DedupHeader { key, commit: None, progress: None, count: fingerprint, lease_clock_s };
+        let header =
+            DedupHeader { key, commit: None, progress: None, fingerprint: contents, count: fingerprint, lease_clock_s };
         join_with_dedup_header(&mut self.payload, &alone, &header).expect("the leader has encoded both batches");
     }
 }

@@ -44,7 +44,7 @@ impl Reads {
         let is_current = match read.level {
             ReadLevel::Committed => true,
             ReadLevel::After(offset) => offset < cx.state.log.next_offset(),
-            ReadLevel::Linear => mutant!(KeyReadWithoutBarrier),
+            ReadLevel::Linear | ReadLevel::Auto => mutant!(KeyReadWithoutBarrier),
         };
         if is_current {
             read.answer(cx, now);

@@ -2,15 +2,18 @@
 
 use super::draft::{Change, Effects, Plan, Speculation, UsedId};
 use super::responses::{VALUE_OVERHEAD_BYTES, key_value, too_large};
-use crate::machine::dedup::{AppendPosition, hash_of};
+use crate::machine::dedup::{StoredId, hash_of};
 use crate::machine::keys::{Lookup, Version, WriteResult};
 use crate::node::context::leases::LockStatus;
 use crate::node::failures::not_applied;
+use crate::node::replica::id_scope::{self, IdScope};
 use crate::node::replica::verdict;
 use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::append_options::SHARED_SCOPE;
 use quorate_protocol::codec;
 use quorate_protocol::kv::request::{Body, IdempotencyKey, Mutation, Operation, Outcome, Txn, Write};
 use quorate_protocol::kv::{Compare, Compared, KeyValue, OperationResult, TXN_BYTES_MAX};
+use quorate_protocol::record::fingerprint::Fingerprint;
 use quorate_protocol::record::kv::Kind;
 use quorate_protocol::record::kv_codec::{Ttl, WriteId};
 use quorate_raft::mutant;
@@ -30,8 +33,14 @@ pub(super) struct Validator<'s, I> {
 
 impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     pub(super) fn validate<'w: 's>(&self, store: &'w str, write: &'w Write) -> Verdict<'w> {
-        let id = write.id.as_ref().map(|key| IdHashes::of(key, store, &write.mutation));
-        if let Some(verdict) = self.check_session(write).or_else(|| self.check_id(id?)) {
+        let ids = write.id.as_ref().map(|key| {
+            let scope = IdScope::of(self.state.cx, &key.client, write.client == SHARED_SCOPE);
+            let hashes = |name| IdHashes::of(name, key, store, &write.mutation, scope.stores_fingerprint);
+            (hashes(scope.current), scope.other.map(hashes))
+        });
+        let (id, other) = (ids.map(|(id, _)| id), ids.and_then(|(_, other)| other));
+        let earlier = || [id, other].into_iter().flatten().find_map(|id| self.check_id(id));
+        if let Some(verdict) = self.check_session(write).or_else(earlier).or_else(|| self.check_id_capacity(id?)) {
             return verdict;
         }
         let write_id = WriteId { session: write.session, seq: write.seq, awaited: write.awaited };
@@ -80,21 +89,24 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
         Some(Verdict::Done(Body::Outcome(outcome)))
     }
 
-    /// Returns a verdict if a write with this idempotency key is in the log, or if the key cannot be stored.
+    /// Returns a verdict if a write with this idempotency key is in the log.
     fn check_id<'w>(&self, id: IdHashes) -> Option<Verdict<'w>> {
         let dedup = &self.state.cx.state.once;
         let repetition = match (dedup.ids.get(id.written), dedup.ids.get(id.stored)) {
             (Some(first), _) | (_, Some(first)) if id.is_strict && !id.may_repeat(first) => Some(Body::IdReused),
-            (Some(last), _) if id.is_strict => Some(Body::Repeated(last.first)),
-            (Some(last), _) => Some(Body::Outcome(Outcome::Written { revision: last.first, deleted: 0 })),
-            (None, result) => result.map(|result| Body::StoredAt(result.first)),
+            (Some(last), _) if id.is_strict => Some(Body::Repeated(last.place.first)),
+            (Some(last), _) => Some(Body::Outcome(Outcome::Written { revision: last.place.first, deleted: 0 })),
+            (None, result) => result.map(|result| Body::StoredAt(result.place.first)),
         };
         if let Some(body) = repetition {
             return Some(Verdict::Done(body));
         }
-        if self.state.has_id(id.written) || self.state.has_id(id.stored) {
-            return Some(Verdict::Wait);
-        }
+        (self.state.has_id(id.written) || self.state.has_id(id.stored)).then_some(Verdict::Wait)
+    }
+
+    /// Returns a verdict if the idempotency key cannot be stored.
+    fn check_id_capacity<'w>(&self, id: IdHashes) -> Option<Verdict<'w>> {
+        let dedup = &self.state.cx.state.once;
         let (now_s, window_s) = ((self.clock_us / 1_000_000) as u32, dedup.memory.id_s);
         if dedup.ids.has_capacity(id.written, false, self.state.ids(), (now_s, window_s)) {
             return None;
@@ -246,6 +258,9 @@ struct IdHashes {
     /// The last record stores the outcome.
     stored: u128,
     fingerprint: u32,
+    /// The hashes of the values and of the caller, and whether the log can store them.
+    contents: Fingerprint,
+    stores_contents: bool,
     is_strict: bool,
 }
 
@@ -271,15 +286,30 @@ fn fingerprint(store: &str, mutation: &Mutation) -> u32 {
 
 impl IdHashes {
     /// No id of an append contains a control character, so these never collide with one.
-    fn of(key: &IdempotencyKey, store: &str, mutation: &Mutation) -> Self {
-        let hash = |kind: char| hash_of(&key.client, &format!("{kind}{}", key.id));
-        let (fingerprint, is_strict) = (fingerprint(store, mutation), key.is_strict);
-        Self { written: hash('\u{1}'), stored: hash('\u{2}'), fingerprint, is_strict }
+    fn of(scope: &str, key: &IdempotencyKey, store: &str, mutation: &Mutation, stores_contents: bool) -> Self {
+        let hash = |kind: char| hash_of(scope, &format!("{kind}{}", key.id));
+        let operations = if let Mutation::Txn(txn) = mutation { &txn.operations[..] } else { &[] };
+        let values = operations.iter().filter_map(|operation| match operation {
+            Operation::Put { value, .. } => Some(&value[..]),
+            Operation::Delete(_) | Operation::Get(_) => None,
+        });
+        Self {
+            written: hash('\u{1}'),
+            stored: hash('\u{2}'),
+            fingerprint: fingerprint(store, mutation),
+            contents: Fingerprint::of_values(&key.client, values),
+            stores_contents,
+            is_strict: key.is_strict,
+        }
     }
 
     /// Returns whether this write may be a repetition of the one that has used its id.
-    fn may_repeat(self, first: &AppendPosition) -> bool {
-        [self.fingerprint, FINGERPRINT_UNKNOWN].contains(&first.count)
+    fn may_repeat(self, first: &StoredId) -> bool {
+        self.has_operations_of(first.place.count) && id_scope::may_repeat(self.contents, first)
+    }
+
+    fn has_operations_of(self, fingerprint: u32) -> bool {
+        [self.fingerprint, FINGERPRINT_UNKNOWN].contains(&fingerprint)
     }
 
     /// Returns the id to store with `outcome`. A write that has failed does not use up its id.
@@ -289,7 +319,8 @@ impl IdHashes {
             Outcome::Written { .. } | Outcome::Results { .. } => self.stored,
             Outcome::Conflict { .. } | Outcome::Refused(_) => return None,
         };
-        Some(UsedId { hash, fingerprint: self.fingerprint, lease_clock_s })
+        let contents = self.stores_contents.then_some(self.contents);
+        Some(UsedId { hash, fingerprint: self.fingerprint, contents, lease_clock_s })
     }
 }
 
@@ -347,9 +378,8 @@ mod tests {
     #[test]
     fn id_without_a_fingerprint_matches_every_write() {
         let key = IdempotencyKey { client: "app".into(), id: "1".into(), is_strict: true };
-        let id = IdHashes::of(&key, "default", &Mutation::DeletePrefix("a/".into()));
-        let stored = |count| AppendPosition { first: 7, count, term: 1, time: 0, lamport: 0 };
-        assert!(id.may_repeat(&stored(1)) && id.may_repeat(&stored(id.fingerprint)));
-        assert!(!id.may_repeat(&stored(id.fingerprint ^ 2)));
+        let id = IdHashes::of("app", &key, "default", &Mutation::DeletePrefix("a/".into()), false);
+        assert!(id.has_operations_of(1) && id.has_operations_of(id.fingerprint));
+        assert!(!id.has_operations_of(id.fingerprint ^ 2));
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn offsets_of(tail: &TailRequest, context: &Context) -> Result<
     }
     let fresh = match from.read {
         ReadLevel::Committed => None,
-        ReadLevel::Linear => Some(ask(context, RequestKind::Barrier).await?),
+        ReadLevel::Linear | ReadLevel::Auto => Some(ask(context, RequestKind::Barrier).await?),
         ReadLevel::After(offset) => Some(ask(context, RequestKind::Await { next: offset.saturating_add(1) }).await?),
     };
     let end = context.published.borrow().readable.max(fresh.unwrap_or(0));
@@ -69,7 +69,7 @@ async fn await_commit_index(context: &Context, from: &TailFrom) -> Result<bool, 
     let is_enough = match from.read {
         ReadLevel::Committed => known > 0,
         ReadLevel::After(offset) => known > offset,
-        ReadLevel::Linear => false,
+        ReadLevel::Linear | ReadLevel::Auto => false,
     };
     if is_enough { Ok(false) } else { Err(no_leader_yet(known)) }
 }
