@@ -81,6 +81,7 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
         Err(closed) if closed.exit == Exit::Ok && args.require.is_some() => Ok(()),
         result => result,
     };
+    let mut is_truncated = false;
     while let Some(reply) = replies.next().await {
         let reply = reply.map_err(|error| match error {
             ClientError::TimedOut { .. } => CliError { hint: Repeat::HANDLERS_MAY_RUN_TWICE.into(), ..failed(error) },
@@ -88,6 +89,7 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
         })?;
         ignore_closed_stdout(print(&reply, ui))?;
         if reply.is_truncated {
+            is_truncated = true;
             ui.warn("truncated", &format!("the answer of {} was cut after {PAYLOAD_BYTES_MAX} bytes", reply.from));
         }
     }
@@ -98,6 +100,10 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
         Some(required) if end.answered < required => {
             let what = format!("{} of the {required} required members answered", end.answered);
             Err(CliError::new(Exit::Unhealthy, what, "see the logs of the others, or wait longer with --timeout"))
+        }
+        _ if is_truncated => {
+            let hint = "let the handler print less, or append its output to the log";
+            Err(CliError::new(Exit::Unhealthy, "some answers are incomplete", hint))
         }
         _ => Ok(()),
     }

@@ -4,10 +4,11 @@ use super::names::KnownNames;
 use super::rows::{GrantObject, grants_table};
 use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget, Route};
-use crate::cli::output::{CliError, Exit, Ui};
+use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use clap::{ArgGroup, Args, ValueEnum};
 use quorate_client::client::Client;
 use quorate_protocol::access::{Grant, Resource, Right};
+use quorate_protocol::limits::shown;
 use serde::Serialize;
 
 /// Arguments of `quorate grant`.
@@ -93,7 +94,12 @@ pub(crate) async fn run(global: &Global, args: &GrantArgs, ui: &Ui) -> Result<()
     client.close().await;
     let (changed, remaining) = result?;
     let grants: Vec<_> = remaining.iter().map(GrantObject::of).collect();
-    if args.remove && remaining.iter().any(|other| includes(other, &grant)) {
+    if let Some(wider) = remaining.iter().find(|other| args.remove && includes(other, &grant)) {
+        if !changed {
+            let what = format!("the team {} has this right through its grant for {}", grant.team, shown(&wider.prefix));
+            let hint = "nothing was changed; remove that grant, and add narrower ones for what the team still needs";
+            return Err(CliError::new(Exit::Refused, what, hint).outcome(Outcome::NotApplied));
+        }
         ui.warn("still_granted", &format!("another grant of the team {} still allows this", grant.team));
     }
     if ui.is_json() {

@@ -116,7 +116,7 @@ fn queries_report_failed_or_truncated_replies_and_handlers_run_when_shared_fact_
     let output = cluster.run_via("n1", &["query", "load", "--require", "1", "--timeout", "60s", "--format", "json"]);
     let objects: Vec<serde_json::Value> = output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(
-        output.code == 0 && objects[0]["truncated"] == true && output.err.contains("\"truncated\""),
+        output.code == 9 && objects[0]["truncated"] == true && output.err.contains("\"truncated\""),
         "{}",
         output.err
     );

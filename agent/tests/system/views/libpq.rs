@@ -54,10 +54,12 @@ fn variables_and_files_supply_what_the_url_omits() {
     assert_eq!((&*session, &*warnings), ("with_stored_password shop Asia/Tokyo TLSv1.2", ""));
 
     write(".pgpass", 0o644, "");
-    let variables =
-        [("PGSERVICE", "shop"), ("PGSSLCRL", "crl.pem"), ("PGGSSENCMODE", "require"), ("PGCLIENTENCODING", "UTF8")];
+    let variables = [("PGSERVICE", "shop"), ("PGKRBSRVNAME", "db"), ("PGCLIENTENCODING", "UTF8")];
     let (_, warnings) = connect(&s, "user=postgres", &variables);
-    assert!(warnings.contains("view_setting_ignored") && warnings.contains("PGSSLCRL, PGGSSENCMODE, /"), "{warnings}");
+    assert!(warnings.contains("view_setting_ignored") && warnings.contains("PGKRBSRVNAME, /"), "{warnings}");
+    let mut protected = s.command(&["--until-end"]);
+    let refused = CommandOutput::run(protected.env("PGSSLCRL", "crl.pem"));
+    assert!(refused.code != 0 && refused.err.contains("protection that PGSSLCRL asks for"), "{}", refused.err);
 
     write(".pgpass", 0o600, "");
     write(".postgresql/postgresql.crt", 0o644, &CERTIFICATES.default_client[0]);

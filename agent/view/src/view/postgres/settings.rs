@@ -18,6 +18,9 @@ const WITH_VARIABLE: &str = "host hostaddr port dbname user password passfile op
     sslnegotiation sslrootcert sslcert sslkey sslcertmode sslcompression sslcrl sslcrldir sslsni \
     ssl_min_protocol_version ssl_max_protocol_version min_protocol_version max_protocol_version gssencmode gsslib \
     gssdelegation krbsrvname";
+/// The settings that restrict which server is trusted, or how. Ignoring one would weaken the connection.
+const PROTECTIVE: [&str; 7] =
+    ["gssencmode", "require_auth", "requirepeer", "sslcertmode", "sslcrl", "sslcrldir", "requiressl"];
 
 /// Returns the settings for the connection string `text`, and the names of the variables that it ignores.
 ///
@@ -35,7 +38,16 @@ pub(super) fn resolve(text: &str) -> Result<(Settings, Vec<String>), String> {
     }
     for key in WITH_VARIABLE.split(' ').filter(|key| !given.contains_key(*key) && !service.contains_key(*key)) {
         let name = variable_name(key);
-        ignored.extend(variable(&name).filter(|value| !add(&mut settings, key, value)).map(|_| name));
+        match variable(&name) {
+            Some(value) if add(&mut settings, key, &value) => {}
+            Some(_) if PROTECTIVE.contains(&key) => {
+                return Err(format!(
+                    "the view cannot give the protection that {name} asks for; unset it to accept that"
+                ));
+            }
+            Some(_) => ignored.push(name),
+            None => {}
+        }
     }
     settings.extend(SESSION.iter().filter_map(|key| Some(((*key).to_owned(), variable(&variable_name(key))?))));
     Ok((settings, ignored))

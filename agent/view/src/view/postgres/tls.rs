@@ -39,7 +39,11 @@ pub(super) fn configure(settings: &mut Settings, ignored: &mut Vec<String>) -> R
         "disable" => (SslMode::Disable, None),
         _ => return Err("sslmode must be disable, allow, prefer, require, verify-ca or verify-full".into()),
     };
-    ignored.extend(root.as_ref().and(in_home(".postgresql/root.crl")).map(|_| "~/.postgresql/root.crl".into()));
+    if root.as_ref().and(in_home(".postgresql/root.crl")).is_some() {
+        return Err(
+            "the view cannot check the revocations in ~/.postgresql/root.crl; move it away to accept that".into()
+        );
+    }
     let provider = quorate_certs::provider();
     let verifier = ModeVerifier {
         chain: root.map(|path| Verifier::load(&path).map_err(|why| unreadable(&path, why))).transpose()?,
