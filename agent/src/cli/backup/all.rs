@@ -298,15 +298,15 @@ pub(super) struct Chain {
     pub(super) replaced: usize,
 }
 
-/// Returns the files of each log that the last of `backups` has, by shard number. A backup that is a single file holds the
-/// main log of a cluster without topics.
+/// Returns the files of each log, by shard number. The shards are those of the last directory in `backups`. A backup that
+/// is a single file holds only the main log.
 pub(super) fn chains(backups: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError> {
     let mut chains: BTreeMap<u32, Chain> = BTreeMap::new();
     let mut newest = BTreeSet::new();
     for backup in backups {
         if input::is_stdio(backup) || matches!(named_file::is_dir(backup), Ok(false)) {
             chains.entry(0).or_default().files.push((backup.clone(), None));
-            newest = BTreeSet::from([0]);
+            newest.insert(0);
             continue;
         }
         newest.clear();
@@ -325,10 +325,21 @@ pub(super) fn chains(backups: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliErr
 
 /// Like [`chains`], in the form that a restore reads.
 pub(in crate::cli) fn logs(backups: &[PathBuf]) -> Result<BTreeMap<u32, LogBackup>, CliError> {
+    let chains = chains(backups)?;
+    let ends_with_file = chains.get(&0).and_then(|main| main.files.last()).is_some_and(|(_, listed)| listed.is_none());
     let backup = |(shard, chain): (u32, Chain)| {
         let checksums = chain.files.into_iter().map(|(file, listed)| (file, listed.map(|listed| listed.sha256)));
         let (files, listed) = checksums.unzip();
-        (shard, LogBackup { files, listed, replaced: chain.replaced, ..LogBackup::default() })
+        (
+            shard,
+            LogBackup {
+                files,
+                listed,
+                replaced: chain.replaced,
+                may_be_deleted: ends_with_file,
+                ..LogBackup::default()
+            },
+        )
     };
-    Ok(chains(backups)?.into_iter().map(backup).collect())
+    Ok(chains.into_iter().map(backup).collect())
 }

@@ -181,7 +181,8 @@ pub(super) fn print(restored: &Restored, (data, is_agent): (&str, bool), ui: &Ui
 fn warn_of_ignored_files(log: &RestoredLog, ui: &Ui) {
     if !log.ignored.is_empty() {
         let names: Vec<String> = log.ignored.iter().map(|path| input::name(path)).collect();
-        ui.warn("files_ignored", &format!("a later full backup replaces {}", names.join(", ")));
+        let next = "to get the records that were deleted in between, restore the earlier backups alone";
+        ui.warn("files_ignored", &format!("a later full backup replaces {}; {next}", names.join(", ")));
     }
 }
 

@@ -96,6 +96,7 @@ fn backups_change_their_form_with_the_topics_and_continue_each_other() {
     let piped = run(&cluster, "backup -");
     assert!(piped.one_error(2).contains("has topics") && piped.out.is_empty(), "{}", piped.err);
     run_all(&cluster, "backup tue --since mon; backup shard --shard 1 --since tue; backup main --shard 0");
+    run_all(&cluster, "backup noon --shard 0 --since tue");
     run_all(&cluster, "topic delete t --yes; append c; backup wed --since tue; backup --verify mon tue wed");
     let is_dir = ["mon", "tue", "wed", "shard", "main"].map(|backup| cluster.path(backup).is_dir());
     assert_eq!(is_dir, [false, true, false, false, false]);
@@ -103,8 +104,11 @@ fn backups_change_their_form_with_the_topics_and_continue_each_other() {
 
     restore(&mut cluster, "mon tue");
     assert_eq!([values_of(&cluster, 0), values_of(&cluster, 1)], [&["a", "b"][..], &["x"]]);
+    restore(&mut cluster, "mon tue noon");
+    assert_eq!(values_of(&cluster, 1), ["x"]);
     restore(&mut cluster, "mon tue wed");
     assert_eq!(values_of(&cluster, 0), ["a", "b", "c"]);
+    run(&cluster, "tail --shard 1").one_error(8);
 }
 
 #[test]
@@ -122,7 +126,7 @@ fn restore_that_a_policy_would_undo_needs_a_choice() {
     assert_refused(&cluster, "mon tue --with-deleted", "the main log (--records 1)");
 
     // The consumer lets the record live for twice the limit, so that the backup has it on a slow machine too.
-    run_all(&cluster, "consume slow --shard 1 --hold-back --until-end; log keep --topic t --age 10s --yes");
+    run_all(&cluster, "consume slow -o start --shard 1 --hold-back --until-end; log keep --topic t --age 10s --yes");
     run_all(&cluster, "append x --topic t; backup wed --since tue");
     std::thread::sleep(std::time::Duration::from_secs(10));
     assert_refused(&cluster, "mon tue wed", "shard 1 (--age 10s) would at once delete 1 of its 1 record");
@@ -145,6 +149,6 @@ fn log_that_retention_has_overtaken_gets_a_full_file() {
     assert!(warnings.contains("tue/shard-1.backup is a full backup"), "{warnings}");
     assert!(warnings.contains("offsets 1 to 2 were deleted") && !warnings.contains("main.backup"), "{warnings}");
     run_all(&cluster, "append later --topic t; backup wed --since tue; backup --verify mon tue wed");
-    restore(&mut cluster, "mon tue wed");
+    restore(&mut cluster, "mon tue wed --with-deleted --without-retention");
     assert_eq!([values_of(&cluster, 0), values_of(&cluster, 1)], [["first", "second"], ["kept", "later"]]);
 }

@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 pub struct LogBackup {
     /// What the restore does with the log's policies and deleted records.
     pub retention: RetentionOptions,
+    /// Whether the main log has a later backup than this shard, so that the shard's topic may no longer exist.
+    pub may_be_deleted: bool,
     /// The files, oldest first.
     pub files: Vec<PathBuf>,
     /// The SHA-256 of each file in hexadecimal, if a manifest lists it.

@@ -158,6 +158,12 @@ pub fn restore(
     }
     for backup in &sources.shards {
         let chain = BackupChain::open(backup, progress)?;
+        if let Some((main, origin)) = restored.main.as_ref().zip(chain.first_header().origin.as_ref())
+            && backup.may_be_deleted
+            && !main.topics.iter().any(|(_, shards)| shards.contains(&origin.shard))
+        {
+            continue;
+        }
         let cluster = cluster.unwrap_or(ClusterId::from_bytes(chain.first_header().cluster));
         let (folder, log) = stage_shard(target.path(), (cluster, node), (chain, backup))?;
         folder.install()?;
