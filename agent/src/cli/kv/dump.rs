@@ -48,6 +48,8 @@ pub(super) struct Dump {
     pub(super) bytes: u64,
     leased: u64,
     flagged: u64,
+    /// The number of keys with a session, a namespace or a partition of Consul.
+    scoped: u64,
     /// Whether etcd has more keys in the range than it returned.
     is_partial: bool,
     /// Whether a response of etcd has several keys and no value.
@@ -89,11 +91,13 @@ impl Dump {
     pub(super) fn losses(&self) -> Vec<(&'static str, String)> {
         let leased = format!("the etcd lease of {} is dropped; without one, a key does not expire", keys(self.leased));
         let flagged = format!("the Consul flags of {} are dropped", keys(self.flagged));
+        let scoped = format!("the Consul session, namespace or partition of {} is dropped", keys(self.scoped));
         let partial = "etcd has more keys than the input; dump them without --limit and --count-only";
         let empty = "all values from etcd are empty; if they should not be, dump the keys without --keys-only";
         let all = [
             (self.leased > 0, "dropped_fields", leased),
             (self.flagged > 0, "dropped_fields", flagged),
+            (self.scoped > 0, "dropped_fields", scoped),
             (self.is_partial, "incomplete", partial.into()),
             (self.lacks_values, "incomplete", empty.into()),
         ];
@@ -121,12 +125,15 @@ impl Dump {
         self.insert(key, Entry { value, ttl: None })
     }
 
-    fn add_consul(&mut self, ConsulEntry { key, flags, value }: ConsulEntry) -> Result<(), String> {
+    fn add_consul(&mut self, entry: ConsulEntry) -> Result<(), String> {
+        let ConsulEntry { key, flags, value, session, namespace, partition } = entry;
         // Text such as "blue" is valid Base64, so an array from another source would silently be decoded.
         let flags = flags.ok_or(
             "an array is read as a Consul export, whose entries have `flags`; write plain keys one per line, as `jq -c '.[]'` does",
         )?;
         self.flagged += u64::from(flags != 0);
+        let is_scoped = [namespace, partition].iter().any(|name| !["", "default"].contains(&name.as_str()));
+        self.scoped += u64::from(is_scoped || !session.is_empty());
         self.insert_base64(key, value.as_deref())
     }
 
@@ -175,8 +182,15 @@ struct ConsulEntry {
     key: String,
     #[serde(alias = "Flags")]
     flags: Option<u64>,
-    #[serde(alias = "Value")]
+    /// It may be null, but not missing.
+    #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
     value: Option<String>,
+    #[serde(default, alias = "Session")]
+    session: String,
+    #[serde(default, alias = "Namespace")]
+    namespace: String,
+    #[serde(default, alias = "Partition")]
+    partition: String,
 }
 
 /// An element of etcd's `kvs`. etcd omits an empty value, and its HTTP gateway quotes numbers.
@@ -244,7 +258,10 @@ impl<'de> Visitor<'de> for Document<'_> {
                 Field::TtlS => exported.ttl_s = map.next_value()?,
                 Field::Revision | Field::Header => _ = map.next_value::<IgnoredAny>()?,
                 Field::Kvs => listed = map.next_value_seed(EtcdEntries(self.0))?,
-                Field::Count => count = map.next_value::<serde_json::Value>()?.as_u64().unwrap_or(0),
+                Field::Count => {
+                    let number = map.next_value::<serde_json::Value>()?;
+                    count = number.as_u64().or_else(|| number.as_str()?.parse().ok()).unwrap_or(0);
+                }
                 Field::More => self.0.is_partial |= map.next_value::<bool>()?,
             }
         }
@@ -329,6 +346,13 @@ mod tests {
         let consul = Dump::read(CONSUL.as_bytes()).unwrap();
         assert_eq!(pairs(&consul), [("dir/", &b""[..]), ("dir/a", b"blue"), ("dir/b", b"")]);
         assert_eq!(consul.losses(), [("dropped_fields", "the Consul flags of 1 key are dropped".into())]);
+        for lossy in [
+            r#"[{"key":"a","flags":0,"value":null,"namespace":"shop"}]"#,
+            r#"[{"Key":"a","Flags":0,"Value":null,"Session":"1"}]"#,
+            r#"{"kvs":[{"key":"YQ==","value":"YQ=="}],"count":"5"}"#,
+        ] {
+            assert_eq!(Dump::read(lossy.as_bytes()).unwrap().losses().len(), 1, "{lossy}");
+        }
         let etcd = Dump::read(ETCD.as_bytes()).unwrap();
         assert_eq!(pairs(&etcd), [("a", &b""[..]), ("é", b"\xff")]);
         assert_matches!(&etcd.losses()[..], [("dropped_fields", text)] if text.contains("lease of 1 key"));
@@ -372,6 +396,7 @@ mod tests {
             (r#"{"key":"a","val"#, "EOF"),
             (r#"[{"key":"a","value":"blue"}]"#, "`flags`"),
             (r#"[{"key":"a","flags":0,"value":"b"}]"#, "not Base64"),
+            (r#"[{"key":"a","flags":0,"val":"YQ=="}]"#, "missing field `value`"),
             (r#"{"kvs":[{"key":"Yf8="}]}"#, r#"key "a\xff" is not valid: it is not UTF-8"#),
             (&large, "at most 524288"),
         ] {
