@@ -361,11 +361,17 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.light = args.light.unwrap_or(config.light);
     config.dev = args.dev.unwrap_or(config.dev);
     config.certs = global.certs.clone().or(config.certs);
-    // A handler that the file has too must not run twice.
-    config.handler.retain(|handler| !args.event_handler.contains(handler));
-    config.handler.extend(args.event_handler);
-    config.service.retain(|service| args.service.iter().all(|given| given.name != service.name));
-    config.service.extend(args.service);
+    for handler in args.environment.hidden_by_flag("event_handler", str::parse)?.into_iter().chain(args.event_handler) {
+        // A handler that is given twice must not run twice.
+        if !config.handler.iter().any(|known| (&known.on, &known.command) == (&handler.on, &handler.command)) {
+            config.handler.push(handler);
+        }
+    }
+    let parse_services = |text: &str| text.split(',').map(|it| quotes::unquoted(it).trim().parse()).collect();
+    for given in [args.environment.hidden_by_flag("service", parse_services)?.unwrap_or_default(), args.service] {
+        config.service.retain(|service| given.iter().all(|given: &CheckedService| given.name != service.name));
+        config.service.extend(given);
+    }
     config.http = args.http.or(config.http);
     config.dns = args.dns.or(config.dns);
     config.dns_domain = args.dns_domain.or(config.dns_domain);
@@ -382,7 +388,8 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.consul_token_file = args.consul_token_file.or(config.consul_token_file);
     config.feature_level_max = args.feature_level_max.or(config.feature_level_max);
     config.shard_replicas_max = args.shard_replicas_max.unwrap_or(config.shard_replicas_max);
-    config.tags.extend(args.tag.into_iter().flat_map(|list| list.0));
+    let tags = args.environment.hidden_by_flag("tag", tag_list::parse)?.into_iter().chain(args.tag);
+    config.tags.extend(tags.flat_map(|list| list.0));
     let logs = [global.log.clone(), Some(config.log), Some(Config::default().log)];
     config.log = logs.into_iter().flatten().find(|log| logging::is_given(&log.as_str())).unwrap_or_default();
     config.log_format = match args.log_format {

@@ -1,12 +1,14 @@
-//! Warnings about settings that have no effect. No warning quotes a value, which may be a secret.
+//! What the environment adds to an agent's settings, and warnings about settings that have no effect. No warning quotes a value, which may be a secret.
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
+use quorate_protocol::quotes::unquoted;
 use quorate_protocol::spelling::nearest;
 use quorate_server::config::directory::Source;
 use quorate_server::config::token::TOKEN_VARIABLE;
-use quorate_server::config::{Config, keys};
+use quorate_server::config::{Config, ConfigError, keys};
 use quorate_server::descriptor::RUNTIME_DIR_VARIABLE;
+use std::fmt::Display;
 
 const PREFIX: &str = "QUORATE_";
 /// Endings that other programs give the same settings, as in `DATA_DIR` and `LOG_LEVEL`.
@@ -17,6 +19,8 @@ const SUFFIXES: [&str; 6] = ["_dir", "_file", "_path", "_level", "_addr", "_addr
 pub(in crate::cli) struct Environment {
     /// The arguments whose values come from variables.
     arguments: Vec<String>,
+    /// The arguments that are on the command line.
+    flags: Vec<String>,
     /// A warning for each variable that resembles a setting.
     pub(super) near_misses: Vec<String>,
 }
@@ -24,11 +28,26 @@ pub(in crate::cli) struct Environment {
 impl Environment {
     /// Examines the environment. `root` is the tree of all commands, and `matches` are those of `agent`.
     pub(in crate::cli) fn read(root: &Command, matches: &ArgMatches) -> Self {
-        let ids = matches.ids().map(ToString::to_string);
+        let from = |source| {
+            matches.ids().map(ToString::to_string).filter(|id| matches.value_source(id) == Some(source)).collect()
+        };
         Self {
-            arguments: ids.filter(|id| matches.value_source(id) == Some(ValueSource::EnvVariable)).collect(),
+            arguments: from(ValueSource::EnvVariable),
+            flags: from(ValueSource::CommandLine),
             near_misses: std::env::vars_os().filter_map(|(name, _)| near_miss(root, name.to_str()?)).collect(),
         }
+    }
+
+    /// Parses the variable of the argument `id`, if clap has ignored it because the flag is given too.
+    pub(super) fn hidden_by_flag<T, E: Display>(
+        &self,
+        id: &str,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<Option<T>, ConfigError> {
+        let name = format!("{PREFIX}{}", id.to_uppercase());
+        let text = std::env::var(&name).ok().filter(|_| self.flags.iter().any(|flag| flag == id));
+        let parsed = text.filter(|text| !unquoted(text).trim().is_empty()).map(|text| parse(&text));
+        parsed.transpose().map_err(|why| ConfigError::new(format!("{name} is invalid"), why, "correct or unset it"))
     }
 
     /// Returns warnings about the settings of `file`, parsed from `sources`, that do not reach `merged`.

@@ -195,5 +195,5 @@ fn agent_logs_data_directory_and_warns_about_settings_without_effect() {
     let log = cluster.log("a");
     assert!(log.contains("the tag `kafka` is named like a setting"), "{log}");
     let pending = log.lines().filter(|line| line.contains("only after a restart"));
-    assert_eq!(pending.filter_map(|line| line.split('`').nth(1)).collect::<Vec<_>>(), ["heartbeat_ms", "tags"]);
+    assert_eq!(pending.filter_map(|line| line.split('`').nth(1)).collect::<Vec<_>>(), ["heartbeat_ms"]);
 }

@@ -82,8 +82,11 @@ fn flags_add_to_the_file_and_a_reload_applies_changed_tags() {
     let services = "[[service]]\nname = 'db'\naddress = ':5432'\n[[service]]\nname = 'web'\naddress = ':81'";
     let write = |tags: &str| fs::write(&file, format!("bootstrap = true\ntags = {{ {tags} }}\n{services}")).unwrap();
     write("zone = 'east', role = 'db', old = 'x', rack = '1'");
-    cluster.start("n1", &["--config", file.to_str().unwrap(), "--tag", "role=web", "--service", "web=:80"]);
-    assert_eq!(cluster.run(&["tags", "--set", "rack=2"]).ok(), "old=x\nrack=2\nrole=web\nzone=east\n");
+    let flags = ["--config", file.to_str().unwrap(), "--tag", "role=web", "--service", "web=:80"];
+    let mut agent = cluster.agent_command("n1", &cluster.reserve_addr().to_string(), &flags);
+    agent.env("QUORATE_TAG", "env=1,role=other");
+    cluster.spawn("n1", agent).unwrap();
+    assert_eq!(cluster.run(&["tags", "--set", "rack=2"]).ok(), "env=1\nold=x\nrack=2\nrole=web\nzone=east\n");
     let listed = wait_until("both services are listed", || {
         Some(cluster.run(&["services", "--all"]).out).filter(|out| out.contains(":5432") && out.contains(":80"))
     });
@@ -91,6 +94,6 @@ fn flags_add_to_the_file_and_a_reload_applies_changed_tags() {
 
     write("zone = 'west', role = 'db', new = 'y', rack = '1'");
     assert_eq!(cluster.run(&["reload"]).ok(), "reloaded; changed: tags\n");
-    let expected = "new=y\nrack=2\nrole=web\nzone=west\n";
+    let expected = "env=1\nnew=y\nrack=2\nrole=web\nzone=west\n";
     wait_until("the tags are applied", || (cluster.run(&["tags"]).out == expected).then_some(()));
 }

@@ -211,19 +211,30 @@ impl OwnTags {
 
     /// Applies what a reload has changed in the configured tags. The other tags keep their present values.
     pub(super) fn reconfigure(&mut self, host: &mut Host, cx: &mut Context, now: Now, new: BTreeMap<String, String>) {
-        let (mut tags, mut set) = (own_tags(host), self.set.clone());
-        let is_removed = |key: &String| self.configured.contains_key(key) && !new.contains_key(key);
-        tags.retain(|key, _| !is_removed(key) || set.contains_key(key) || key == Member::LIGHT_TAG);
+        let (mut tags, set_before) = (own_tags(host), self.set.len());
+        let light = tags.remove_entry(Member::LIGHT_TAG);
+        tags.retain(|key, _| !self.configured.contains_key(key) || new.contains_key(key) || self.set.contains_key(key));
         for (key, value) in new.iter().filter(|(key, value)| self.configured.get(*key) != Some(value)) {
             tags.insert(key.clone(), value.clone());
-            set.remove(key);
+            self.set.remove(key);
         }
+        if self.set.len() < set_before {
+            let id = cx.token();
+            cx.emit(Output::SaveTags { id, tags: self.set.clone() });
+        }
+        tags.extend(light.clone());
+        // As at a start, the configured tags take precedence.
         if let Err(why) = check_tags(&tags) {
-            let next = "delete some of those that `quorate tags --set` has added, and restart the agent";
-            return cx.note(Level::Warn, format!("the reloaded tags are not applied ({why}); {next}"));
+            cx.note(Level::Warn, format!("the tags from `quorate tags --set` no longer fit, and are left out ({why})"));
+            tags = new.clone();
+            self.set.clear();
         }
-        (self.configured, self.set) = (new, set);
-        host.gossip(now, quorate_membership::Input::SetTags(quorate_membership::Tags::new(tags).unwrap_or_default()));
+        tags.remove(Member::LIGHT_TAG);
+        tags.extend(light);
+        self.configured = new;
+        if let Ok(tags) = quorate_membership::Tags::new(tags) {
+            host.gossip(now, quorate_membership::Input::SetTags(tags));
+        }
     }
 
     /// Validates a change and returns the resulting tags, without applying it.
