@@ -252,6 +252,9 @@ async fn append_to_log(
     Ok(())
 }
 
+/// The command that finds the shard of a key, wherever Kafka's producers have put it.
+pub(crate) const TOMBSTONE_HINT: &str = "delete each key with `quorate append --topic TOPIC --key KEY --tombstone`";
+
 /// Like [`choose_shard`], but a tombstone goes to the shard that holds its key, which may change `record`.
 async fn route(
     shards: &Shards,
@@ -260,13 +263,21 @@ async fn route(
     record: &mut Record,
 ) -> Result<Option<Client>, CliError> {
     if matches!(values, Values::One(value) if value.is_empty()) && shards.only().is_none() {
-        let rerouted = shards.topic().route_tombstone(record).await;
+        let rerouted = shards.topic().route_tombstone(record, args.id.as_deref()).await;
         if let Some((index, tombstone)) =
             rerouted.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?
         {
             *record = tombstone;
             return Ok(Some(shards.topic().shards()[index].clone()));
         }
+    }
+    let has_tombstones = matches!(values, Values::Stdin) && record.effective_value().is_none();
+    if has_tombstones
+        && shards.only().is_none()
+        && shards.topic().has_kafka_keys().await.map_err(find::idempotent_error)?
+    {
+        let what = "Kafka's producers have written this topic, so tombstones from stdin could miss their keys";
+        return Err(CliError::new(Exit::Refused, what, TOMBSTONE_HINT).outcome(Outcome::NotApplied));
     }
     choose_shard(shards, args, values)
 }

@@ -130,7 +130,10 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
         let (source, imported) = (file.pass()?, imported.clone());
         blocking(move || require_imported(source, imported)).await?;
     }
-    let kafka_keys = KafkaKeys::new(&destination.logs()[0], args.allow_repartition || is_unchecked);
+    let mut kafka_keys = KafkaKeys::new(&destination.logs()[0], args.allow_repartition || is_unchecked);
+    if let Destination::Topic(topic) = &destination {
+        kafka_keys.are_in_topic = topic.has_kafka_keys().await.map_err(find::idempotent_error)?;
+    }
     if let Some(file) = file {
         route.decide(file.partitions);
         admission::check(&destination, file, selection.clone(), route, kafka_keys).await?;

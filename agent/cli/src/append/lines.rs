@@ -74,20 +74,25 @@ pub(super) async fn append(
 }
 
 /// Fails if the lines in `prefix` went to another stream or key than this run's would. Their hash covers neither, so this
-/// compares the first record, as long as the caller can read that.
+/// compares the first record. If that is unreadable, only a stream that has never had a record is known to differ.
+/// Teams see only some streams, so for them that shows nothing.
 pub(super) async fn check_same_target(log: &Client, prefix: &Prefix, format: &LineFormat) -> Result<(), CliError> {
     let Some(offset) = prefix.first_offset else { return Ok(()) };
-    let first = match record_at(log, offset).await {
-        Ok(Some(item)) => item.stored.record,
+    let (stream, key) = (&format.template.stream, &format.template.key);
+    let what = match record_at(log, offset).await.map(|item| item.map(|item| item.stored.record)) {
+        Ok(Some(first)) if first.stream != *stream => {
+            format!("this id belongs to lines in the stream {}", shown(&first.stream))
+        }
+        Ok(Some(first)) if format.key_separator.is_none() && first.key != *key => {
+            format!("this id belongs to lines with the key {}", shown(&first.key))
+        }
         Err(error) if error.is_temporary() => return Err(find::idempotent_error(error)),
-        Ok(None) | Err(_) => return Ok(()),
-    };
-    let what = if first.stream != format.template.stream {
-        format!("this id belongs to lines in the stream {}", shown(&first.stream))
-    } else if format.key_separator.is_none() && first.key != format.template.key {
-        format!("this id belongs to lines with the key {}", shown(&first.key))
-    } else {
-        return Ok(());
+        Ok(None) | Err(_)
+            if matches!(log.read_your_writes().stream_info(stream).await, Ok(None)) && log.team().is_none() =>
+        {
+            "this id belongs to lines in another stream".to_owned()
+        }
+        _ => return Ok(()),
     };
     let hint = "nothing was appended; give each input an --id of its own";
     Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied))

@@ -23,7 +23,7 @@ pub(super) async fn check(
         return Err(refusal(Exit::NotAuthorised, format!("your team may not write the stream {stream}")));
     } else if slot.is_none()
         && !needs_keys
-        && !(kafka_keys.must_stay && file.has_kafka_keys)
+        && !(kafka_keys.must_stay && (file.has_kafka_keys || kafka_keys.are_in_topic))
         && shares.iter().flatten().all(|share| share.free >= file.streams.len() as i64)
     {
         return Ok(());

@@ -4,6 +4,7 @@
 //! nothing ever replaces the copy.
 
 use super::route::Route;
+use crate::append::TOMBSTONE_HINT;
 use crate::output::{CliError, Exit, Outcome};
 use quorate_client::client::Client;
 use quorate_gateway::json::partition::Partition;
@@ -24,13 +25,15 @@ pub(super) struct KafkaKeys {
     is_compacted: bool,
     /// Whether a key that does not keep its partition is an error.
     pub(super) must_stay: bool,
+    /// Whether Kafka's producers have chosen the shards of keys in the topic.
+    pub(super) are_in_topic: bool,
 }
 
 impl KafkaKeys {
     pub(super) fn new(first_log: &Client, is_move_accepted: bool) -> Self {
         let first = Partition::of(first_log).filter(|partition| partition.count > 1);
         let is_compacted = first_log.is_compacted();
-        Self { first, is_compacted, must_stay: first.is_some() && !is_move_accepted }
+        Self { first, is_compacted, must_stay: first.is_some() && !is_move_accepted, are_in_topic: false }
     }
 
     /// Checks the line with this `number`, which `route` sends to the log `index`. Returns the text of a warning.
@@ -45,6 +48,11 @@ impl KafkaKeys {
         let is_of_other_stream = self.is_compacted && line.partition.is_none() && line.record.stream != STREAM_DEFAULT;
         let other_stream = is_of_other_stream.then_some(OTHER_STREAM);
         let Some(first) = self.first else { return Ok(other_stream) };
+        if self.are_in_topic && self.must_stay && !route.keeps_partitions() && line.record.effective_value().is_none() {
+            let what = format!("the tombstone of line {number} could miss a key that Kafka's producers have written");
+            let hint = format!("{TOMBSTONE_HINT}, or accept that with --allow-repartition");
+            return Err(CliError::new(Exit::Refused, what, hint).outcome(Outcome::NotApplied));
+        }
         let to = Partition { index: first.index + index as u32, ..first };
         let Some(why) = to.mismatch(&line.record, line.partition) else {
             let is_in_doubt = self.is_compacted && line.partition.is_some_and(|origin| origin.count == 1);

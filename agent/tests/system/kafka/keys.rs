@@ -96,11 +96,17 @@ fn native_tombstone_reaches_the_shard_in_which_kafka_has_put_its_key() {
     let holders = ["ann", "ben", "cem"].map(|key| (key, produce(key, 1)));
     let both = [produce("dan", 1), produce("dan", 2)];
 
-    run("append --topic people --key ann --tombstone").ok();
+    let file = cluster.path("tombstones");
+    fs::write(&file, r#"{"key":"ann","headers":{"kafka.null":""},"value":""}"#).unwrap();
+    assert!(run(&format!("import {} --topic people", file.display())).one_error(10).contains("--tombstone"));
+    assert!(run("append - --topic people --key ann -H kafka.null=").one_error(10).contains("--tombstone"));
+    run("append --topic people --key ann --tombstone --id erasure").ok();
     cluster.block_on(topic.append(&[Record::tombstone("ben")])).unwrap();
-    let mut writer = topic.writer();
-    cluster.block_on(writer.send(&Record::tombstone("cem"))).unwrap();
-    cluster.block_on(writer.finish()).unwrap();
+    cluster.block_on(async {
+        let mut writer = topic.writer();
+        writer.send(&Record::tombstone("cem")).await.unwrap();
+        writer.finish().await.unwrap();
+    });
     let shards_of = |key: &str| {
         let output = run(&format!("tail --topic people --key {key} --format json"));
         Vec::from_iter(output.ok().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["shard"].clone()))
@@ -108,6 +114,10 @@ fn native_tombstone_reaches_the_shard_in_which_kafka_has_put_its_key() {
     for (key, shard) in holders {
         assert_eq!(shards_of(key), [shard, shard], "{key}");
     }
+
+    run("append later --topic people --key ann").ok();
+    let retried = run("append --topic people --key ann --tombstone --id erasure --format json").json();
+    assert_eq!((&retried["deduped"], shards_of("ann").len()), (&json!(true), 3));
 
     run("append --topic people --key nobody --tombstone").one_error(8);
     let refused = run("append --topic people --key dan --tombstone");

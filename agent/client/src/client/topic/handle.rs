@@ -204,7 +204,7 @@ impl Topic {
     /// # Cancel safety
     /// If the future is dropped, the append may still be committed.
     pub async fn append(&self, records: &[Record]) -> Result<ShardAppended, ClientError> {
-        let rerouted = self.route_tombstones(records).await?;
+        let rerouted = self.route_tombstones(records, None).await?;
         let (shard, records) = match &rerouted {
             Some((shard, records)) => (*shard, &records[..]),
             None => (self.of_records(records)?.unwrap_or_else(|| self.next_shard()), records),
@@ -220,7 +220,7 @@ impl Topic {
     /// # Cancel safety
     /// If the future is dropped, the append may still be committed. Retry with the same `id`.
     pub async fn append_once(&self, id: &str, records: &[Record]) -> Result<ShardAppended, ClientError> {
-        let rerouted = self.route_tombstones(records).await?;
+        let rerouted = self.route_tombstones(records, Some(id)).await?;
         let (shard, records) = match &rerouted {
             Some((shard, records)) => (*shard, &records[..]),
             None => (self.of_records(records)?.unwrap_or_else(|| self.of_id(id)), records),

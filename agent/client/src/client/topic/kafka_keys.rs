@@ -5,7 +5,7 @@ use super::handle::Topic;
 use crate::client::class::Class;
 use crate::client::{Client, ClientError};
 use quorate_protocol::api::kafka_keys::KafkaKeyProtocol;
-use quorate_protocol::api::{Code, ReadLevel, RecordFilter, TailFrom, not_applied};
+use quorate_protocol::api::{Code, Expect, ReadLevel, RecordFilter, TailFrom, not_applied};
 use quorate_protocol::compaction::ReadGuard;
 use quorate_protocol::limits::{check_key, shown};
 use quorate_protocol::record::{Record, kafka};
@@ -22,6 +22,8 @@ const NATIVE_ONLY_FOR: Duration = Duration::from_secs(1);
 pub(super) struct TombstoneRouter {
     /// When the topic was last known to have no keys from Kafka.
     native_only_at: Option<Instant>,
+    /// The idempotency key of the append.
+    id: Option<String>,
 }
 
 impl TombstoneRouter {
@@ -37,6 +39,11 @@ impl TombstoneRouter {
         let asked_at = Instant::now();
         let reports = topic.kafka_key_reports().await?;
         self.native_only_at = reports.iter().all(|report| *report == Some(false)).then_some(asked_at);
+        if let Some(id) = self.id.as_deref().filter(|_| reports.contains(&Some(true)))
+            && let Some(first_attempt) = topic.find_first_attempt(record, id).await?
+        {
+            return Ok(Some(first_attempt));
+        }
         topic.locate_tombstone(record, &reports).await
     }
 }
@@ -68,14 +75,49 @@ impl Topic {
     /// Fails if such a topic has the key in several shards, or in none. In a shard that lacks the key, a tombstone could
     /// hide a later value from the readers of all shards.
     #[doc(hidden)]
-    pub async fn route_tombstone(&self, record: &Record) -> Result<Option<(usize, Record)>, ClientError> {
-        TombstoneRouter::default().route(self, record).await
+    pub async fn route_tombstone(
+        &self,
+        record: &Record,
+        id: Option<&str>,
+    ) -> Result<Option<(usize, Record)>, ClientError> {
+        TombstoneRouter { id: id.map(Into::into), ..TombstoneRouter::default() }.route(self, record).await
+    }
+
+    /// Returns whether the topic is known to have keys that Kafka's producers have placed.
+    #[doc(hidden)]
+    pub async fn has_kafka_keys(&self) -> Result<bool, ClientError> {
+        Ok(self.shards().len() > 1 && self.kafka_key_reports().await?.contains(&Some(true)))
+    }
+
+    /// Returns where an earlier attempt with the idempotency key `id` has stored the tombstone. The key may have moved
+    /// to another shard since, where a retry would delete a later value.
+    async fn find_first_attempt(&self, record: &Record, id: &str) -> Result<Option<(usize, Record)>, ClientError> {
+        let own = record.effective_key().map(|key| self.of_key(key).shard_number());
+        let probe = |shard: Client| {
+            let records = [if own == Some(shard.shard_number()) { record.clone() } else { with_key_in_header(record) }];
+            let id = id.to_owned();
+            async move {
+                // A retry is recognised before its condition is checked, and this condition never holds.
+                match shard.append_builder(&records).id(id).expect(Expect::Next(u64::MAX)).send().await {
+                    Ok(_) => Ok(records.into_iter().next()),
+                    Err(error @ ClientError::Conflict { .. }) if error.class() != Class::ReusedId => Ok(None),
+                    Err(error) => Err(error),
+                }
+            }
+        };
+        let probed = self.ask_shards(0..self.shards().len(), probe).await?;
+        Ok(probed.into_iter().find_map(|(index, tombstone)| Some((index, tombstone?))))
     }
 
     /// Returns the shard and the records for an append of `records`, if it has a tombstone that must be rerouted.
     #[doc(hidden)]
-    pub async fn route_tombstones(&self, records: &[Record]) -> Result<Option<(&Client, Vec<Record>)>, ClientError> {
-        let mut router = TombstoneRouter::default();
+    pub async fn route_tombstones(
+        &self,
+        records: &[Record],
+        id: Option<&str>,
+    ) -> Result<Option<(&Client, Vec<Record>)>, ClientError> {
+        let id = id.filter(|_| records.len() == 1).map(Into::into);
+        let mut router = TombstoneRouter { id, ..TombstoneRouter::default() };
         for record in records {
             let Some((index, tombstone)) = router.route(self, record).await? else { continue };
             if records.len() > 1 {

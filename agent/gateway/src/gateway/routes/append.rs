@@ -248,7 +248,8 @@ async fn send<P: Sync>(
     let first = outlines(batch).into_iter().flatten().flatten().find_map(|it| Some((it.stream, it.key().ok()?)));
     let options = options.resolve(call.idempotency_key()?, first.unwrap_or_default())?;
     let logs = call.logs(target).await?;
-    let rerouted = if origins.iter().all(Option::is_none) { reroute_tombstone(&logs, batch).await? } else { None };
+    let id = if let Some(Idempotency::Id { id, is_brief: false }) = &options.once { Some(id.as_str()) } else { None };
+    let rerouted = if origins.iter().all(Option::is_none) { reroute_tombstone(&logs, batch, id).await? } else { None };
     let (log, batch) = match rerouted {
         Some(rerouted) => rerouted,
         None => (choose_log(logs, batch, origins, &options)?, batch.clone()),
@@ -266,13 +267,13 @@ async fn send<P: Sync>(
 }
 
 /// Returns the shard and the batch for a tombstone whose key Kafka's producers have put into another shard.
-async fn reroute_tombstone(logs: &Logs, batch: &Bytes) -> Result<Option<(Client, Bytes)>, Problem> {
+async fn reroute_tombstone(logs: &Logs, batch: &Bytes, id: Option<&str>) -> Result<Option<(Client, Bytes)>, Problem> {
     let Logs::Topic(topic, timeout) = logs else { return Ok(None) };
     if !outlines(batch).into_iter().flatten().flatten().any(|it| it.headers() > 0 && it.header(NULL_VALUE).is_some()) {
         return Ok(None);
     }
     let records: Vec<_> = record::decode_batch(batch).into_iter().flatten().map(|stored| stored.record).collect();
-    let rerouted = topic.route_tombstones(&records).await.map_err(Problem::of_idempotent_write)?;
+    let rerouted = topic.route_tombstones(&records, id).await.map_err(Problem::of_idempotent_write)?;
     let Some((shard, records)) = rerouted else { return Ok(None) };
     let batch = record::encode_batch(records.iter()).map_err(|why| Problem::usage(why.to_string(), "correct it"))?;
     Ok(Some((shard.with_timeout(*timeout), batch)))
