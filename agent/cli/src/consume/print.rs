@@ -7,7 +7,7 @@ use quorate_primitives::Backoff;
 use std::io;
 use std::time::Duration;
 
-/// The size from which lines are written. If the reader ends during a write, all records of that write are repeated.
+/// The size of a write. A pipe of the usual 64 KiB has room for four.
 const WRITE_BYTES: usize = 16 << 10;
 /// No system call waits for a pipe to become empty, so it is polled. A reader that keeps up needs only microseconds,
 /// which is less than a timer of the runtime can wait.
@@ -29,24 +29,16 @@ pub(super) async fn print(consumer: &Consumer, batch: &[Item], shows_shard: bool
         text.push('\n');
         progress.ends.push(progress.written + text.len());
         if text.len() >= WRITE_BYTES || progress.ends.len() == batch.len() {
-            ui.data(text.as_bytes()).and_then(|()| ui.flush())?;
-            progress.written += std::mem::take(&mut text).len();
-            progress.mark_taken();
-        }
-    }
-    let mut polls = 0_u32;
-    while !progress.mark_taken() {
-        match polls.checked_sub(QUICK_POLLS) {
-            None => std::thread::sleep(QUICK_PAUSE),
-            Some(slow_polls) => {
-                if tokio::time::timeout(PAUSES.after(slow_polls), ui.stdout_closed()).await.is_ok() {
-                    return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
-                }
+            for piece in text.as_bytes().chunks(WRITE_BYTES) {
+                // A write into a full pipe would block this thread, which also handles signals.
+                progress.wait_for_reader(WRITE_BYTES, ui).await?;
+                ui.data(piece).and_then(|()| ui.flush())?;
+                progress.written += piece.len();
             }
+            text.clear();
         }
-        polls = polls.saturating_add(1);
     }
-    Ok(())
+    progress.wait_for_reader(0, ui).await
 }
 
 /// How much of a batch has been written.
@@ -59,12 +51,29 @@ struct Progress<'a> {
 }
 
 impl Progress<'_> {
-    /// Marks the records that the reader has taken as done, and returns whether those are all.
-    fn mark_taken(&self) -> bool {
-        let taken_bytes = self.written.saturating_sub(unread_bytes());
-        let taken = &self.batch[..self.ends.partition_point(|end| *end <= taken_bytes)];
+    /// Marks the records that the reader has taken as done, and returns the number of bytes that it has not taken.
+    fn mark_taken(&self) -> usize {
+        let unread = unread_bytes().min(self.written);
+        let taken = &self.batch[..self.ends.partition_point(|end| *end <= self.written - unread)];
         taken.last().into_iter().for_each(|item| self.consumer.done(item));
-        taken.len() == self.batch.len()
+        unread
+    }
+
+    /// Waits until at most `unread_max` bytes of the batch are in the pipe.
+    async fn wait_for_reader(&self, unread_max: usize, ui: &Ui) -> Result<(), CliError> {
+        let mut polls = 0_u32;
+        while self.mark_taken() > unread_max {
+            match polls.checked_sub(QUICK_POLLS) {
+                None => std::thread::sleep(QUICK_PAUSE),
+                Some(slow_polls) => {
+                    if tokio::time::timeout(PAUSES.after(slow_polls), ui.stdout_closed()).await.is_ok() {
+                        return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
+                    }
+                }
+            }
+            polls = polls.saturating_add(1);
+        }
+        Ok(())
     }
 }
 
