@@ -37,9 +37,9 @@ services:
       - sh
       - -ec
       - |
-        chown 7373:7373 /join /app
         chmod 700 /join
         [ -s /join/token ] || quorate token generate > /join/token
+        chown 7373:7373 /join /join/token /app
         sync /join/token
     # New volumes belong to root.
     user: "0:0"

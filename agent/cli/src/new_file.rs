@@ -45,6 +45,8 @@ impl NewFile {
             syncing: None,
         };
         if path == Path::new("-") {
+            // A named file is private too. Writing to another user's file is no reason to fail.
+            let _ = crate::secret::protect_stdout();
             return Ok(new(Box::new(io::stdout()) as Box<dyn Write + Send>, None));
         }
         if named_file::access(path, fs::symlink_metadata).is_ok() {

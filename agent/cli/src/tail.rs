@@ -299,7 +299,7 @@ pub(crate) async fn explain_read_error(client: &Client, read: ReadLevel, error: 
     let timed_out = matches!(error, ClientError::TimedOut { .. }) && read != ReadLevel::Committed;
     let next = "retry later, or accept what the agent knows to be committed with --read committed";
     let mut cli_error = find::error(error, false);
-    if read == ReadLevel::Linear && cli_error.exit == Exit::NoQuorum {
+    if read == ReadLevel::Linear && (timed_out || cli_error.exit == Exit::NoQuorum) {
         cli_error.hint = next.into();
     }
     let status = if timed_out { timeout(SLOW_READ, client.status()).await.ok().and_then(Result::ok) } else { None };

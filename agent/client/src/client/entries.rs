@@ -401,7 +401,9 @@ impl EntryTail {
                 source.receive(self.fails_on_stall).await
             }
         } else {
-            let late = |_| ClientError::TimedOut { why: "the agent sent nothing in time".into() };
+            let needs_quorum = self.last.is_none() && self.from.read == ReadLevel::Linear;
+            let why = if needs_quorum { "; without a quorum, only the read level `committed` works" } else { "" };
+            let late = |_| ClientError::TimedOut { why: format!("the agent sent nothing in time{why}") };
             timeout_at(deadline, source.receive(self.fails_on_stall)).await.map_err(late)?
         };
         match received? {

@@ -245,7 +245,12 @@ impl Selection {
     /// Returns the offset after the last record of `log`, at the read level.
     async fn end(&self, log: &Client) -> Result<u64, Problem> {
         match self.from.read {
-            ReadLevel::Linear | ReadLevel::Auto => log.barrier().await.map_err(Problem::of_read),
+            ReadLevel::Linear | ReadLevel::Auto => log.barrier().await.map_err(|error| match Problem::of_read(error) {
+                problem if problem.is_outage() => {
+                    problem.with_hint("retry later, or accept what the agent knows to be committed with read=committed")
+                }
+                problem => problem,
+            }),
             ReadLevel::After(offset) => wait_for_record(log, offset).await,
             ReadLevel::Committed => last::end(log, ReadLevel::Committed).await.map_err(Problem::of_read),
         }

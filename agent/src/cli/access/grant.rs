@@ -127,7 +127,10 @@ async fn change(
     ui: &Ui,
 ) -> Result<(bool, Vec<Grant>), CliError> {
     let changed = if is_removal { client.remove_grant(grant).await } else { client.grant(grant).await };
-    let changed = ui.record_write(changed.map_err(find::idempotent_error))?;
+    let changed = match changed {
+        Ok(false) if is_removal => false,
+        changed => ui.record_write(changed.map_err(find::idempotent_error))?,
+    };
     let listed = client.access_list().await.map_err(|error| find::error(error, false))?;
     if !(is_removal && changed) {
         let doubt = KnownNames::collect(client, &listed, route).await.doubt_about_team(&grant.team);
