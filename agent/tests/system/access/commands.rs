@@ -82,7 +82,7 @@ fn grants_are_added_and_removed(cluster: &Cluster) {
     assert!(other.ok().contains("\\u{1b}[2J") && !other.out.contains("red"), "{}", other.out);
 
     let narrower = cluster.run_via("n1", &words("grant red read --key app/x --store config --remove"));
-    assert!(narrower.one_error(10).contains("through its grant for \"app/\""), "{}", narrower.err);
+    assert!(narrower.code == 10 && narrower.err.contains("through its grant for \"app/\""), "{}", narrower.err);
     assert_eq!(json_of(cluster, &format!("{line} --remove")), json!({"v": 1, "changed": true, "grants": []}));
     assert_eq!(column(&json_of(cluster, "access list")["grants"], "team"), ["blue"]);
 }

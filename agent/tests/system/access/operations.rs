@@ -200,7 +200,7 @@ fn holder_of_a_shard_rejoins_with_a_token_after_the_authority_was_replaced() {
     let mut cluster = Cluster::new();
     start(&mut cluster, "n1", None, &["--init"]);
     until(&cluster, "n1", "topic create orders --shards 1", |_| true);
-    until(&cluster, "n1", &format!("backup {}", cluster.path("backup").display()), |_| true);
+    until(&cluster, "n1", &format!("backup {} --shard 0", cluster.path("backup").display()), |_| true);
     until(&cluster, "n1", "append apples --topic orders --key alice", |_| true);
     cluster.kill("n1");
     let log_id = restore(&mut cluster, "n2", &[]).json()["log_id"].as_str().unwrap().to_owned();

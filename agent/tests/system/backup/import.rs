@@ -139,13 +139,19 @@ fn invalid_line_is_detected_before_its_file_or_batch_is_appended() {
 }
 
 #[test]
-fn import_appends_piped_lines_as_they_arrive_and_warns_about_dropped_data() {
+fn import_appends_piped_lines_as_they_arrive_and_drops_data_only_on_request() {
     let cluster = Cluster::of(1);
     let foreign = concat!(
         "{\"sensor\":\"roof\",\"key\":null,\"type\":null,\"headers\":null,\"value\":1}\n",
         "{\"stream\":\"quorate/events\",\"value\":2}\n"
     );
-    assert_eq!(warnings(&import(&cluster, foreign, &[])), ["dropped_fields", "excluded"]);
+    for lossy in foreign.lines() {
+        let input = format!("{{\"value\":0}}\n{lossy}\n");
+        assert!(import(&cluster, &input, &[]).json_error(10)["hint"].as_str().unwrap().contains("--allow-loss"));
+        piped(&cluster, &["import", "-", "--id", "lossy"], lossy).json_error(10);
+    }
+    assert_eq!(values(&cluster), "");
+    assert_eq!(warnings(&import(&cluster, foreign, &["--allow-loss"])), ["dropped_fields", "excluded"]);
     let array = import(&cluster, "\u{feff}[\r\n{\"value\":1}\r\n]\r\n", &[]).json_error(1);
     assert!(array["message"].as_str().unwrap().contains("a JSON array"), "{array}");
     let exported = cluster.run_via("n1", &["export", "-"]);
@@ -184,9 +190,9 @@ fn export_selects_same_records_as_tail_and_escapes_control_characters_only_on_te
 }
 
 #[test]
-fn cli_warns_when_using_agent_certificate_or_exporting_without_quorum() {
+fn input_resumes_through_a_follower_and_export_without_quorum_needs_a_flag() {
     let mut cluster = Cluster::of(3);
-    assert_eq!(warnings(&cluster.run(&["append", "v", "--id", "v", "--format", "json"])), ["borrowed_certificate"]);
+    assert_eq!(warnings(&cluster.run(&["append", "v", "--id", "v", "--format", "json"])), [""; 0]);
     assert_eq!(warnings(&cluster.run(&["append", "w", "--format", "json"])), [""; 0]);
     // `append - --id` records how much of its input is committed. Run the command through a follower, which must
     // forward each lookup and update of that progress to the leader.
@@ -200,14 +206,16 @@ fn cli_warns_when_using_agent_certificate_or_exporting_without_quorum() {
     };
     assert_eq!(append(b"1\n").err, "");
     append(b"2\n").one_error(5);
-    let export = |cluster: &Cluster, timeout| {
-        cluster.run_via(&follower, &["export", "-", "--format", "json", "--timeout", timeout])
+    let export = |cluster: &Cluster, timeout, level| {
+        cluster.run_via(&follower, &["export", "-", "--format", "json", "--timeout", timeout, "--read", level])
     };
-    let complete = export(&cluster, "30s");
+    let complete = export(&cluster, "30s", "linear");
     assert_eq!((complete.out.lines().count(), warnings(&complete)), (3, Vec::new()));
     cluster.running().iter().filter(|name| **name != follower).for_each(|name| cluster.kill(name));
-    let alone =
-        wait_until("the export ends within its timeout", || Some(export(&cluster, "3s")).filter(|s| s.code == 0));
+    assert_eq!(export(&cluster, "1s", "linear").out, "");
+    let alone = wait_until("the export ends within its timeout", || {
+        Some(export(&cluster, "3s", "committed")).filter(|s| s.code == 0)
+    });
     assert_eq!((warnings(&alone), alone.out), (vec!["incomplete".into()], complete.out));
 }
 

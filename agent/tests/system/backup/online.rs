@@ -175,7 +175,8 @@ fn killed_import_resumes_without_duplicates() {
     assert_eq!(next_offset(&cluster, &other), records as u64);
     let lines = ["a", "b", "quorate/events"].map(|stream| format!("{{\"stream\":\"{stream}\",\"value\":1}}\r\n"));
     std::fs::write(&file, lines.concat()).unwrap();
-    assert_eq!(cluster.run_via_as(&other, &certs, &["import", path_str(&file)]).ok(), "2 records appended\n");
+    let lossy = cluster.run_via_as(&other, &certs, &["import", path_str(&file), "--allow-loss"]);
+    assert_eq!(lossy.ok(), "2 records appended\n");
     assert_eq!(
         cluster.run_via_as(&other, &certs, &["import", path_str(&file), "--stream", "b"]).ok(),
         "0 records appended, 1 before\n"

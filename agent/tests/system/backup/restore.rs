@@ -75,7 +75,7 @@ fn aborted_backup_no_longer_blocks_deletion_of_old_records() {
     let limited =
         with_prelude("ulimit -f 8", &cluster.command_via("n1", &certs, &["backup", path_str(&out.join("large"))]));
     assert!(CommandOutput::run(&mut { limited }).one_error(1).contains("cannot write the backup"));
-    cluster.run_via("n1", &["backup", path_str(&out)]).one_error(10);
+    cluster.run_via("n1", &["backup", path_str(&out), "--shard", "0"]).one_error(10);
     cluster.run_via("n1", &["backup", path_str(&out.join("missing/file"))]).one_error(1);
     assert_eq!((names(&out), holds()), (Vec::new(), 0));
 }
@@ -104,8 +104,11 @@ fn backup_removes_temporary_file_on_sigterm() {
     let (certs, out) = (cluster.client_certs("admin", Role::Admin), cluster.path("out"));
     fs::create_dir(&out).unwrap();
     let file = out.join("day");
-    let backup =
-        Program::start(&mut cluster.command_via(&other, &certs, &["--timeout", "5m", "backup", path_str(&file)]));
+    let backup = Program::start(&mut cluster.command_via(
+        &other,
+        &certs,
+        &["--timeout", "5m", "backup", path_str(&file), "--shard", "0"],
+    ));
     wait_until("the temporary file exists", || (names(&out).len() == 1).then_some(()));
     backup.signal(Signal::TERM);
     wait_until("the temporary file is removed", || names(&out).is_empty().then_some(()));

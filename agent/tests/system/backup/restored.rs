@@ -80,8 +80,9 @@ fn restored_log_rejects_offsets_and_fencing_tokens_of_original_log() {
 
     std::fs::rename(cluster.data("n1"), lost).unwrap();
     let output = cluster.run(&["restore", full, incremental, "--data", cluster.data("n1").to_str().unwrap()]);
-    assert!(output.code == 0 && output.err.contains("quorate log keep --age 8d"), "{}", output.err);
+    output.ok();
     cluster.restart("n1", &[]);
+    assert!(cluster.run_via("n1", &["log", "keep"]).ok().contains("8d"));
     (0..3).for_each(|_| drop(cluster.run_via("n1", &["append", "new"]).ok().to_owned()));
     assert!(cluster.run_via("n1", &["log", "remember"]).ok().contains("9d"));
     cluster.block_on(async {

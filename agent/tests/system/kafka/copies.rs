@@ -182,7 +182,8 @@ fn compacted_topic_refuses_keys_that_cannot_keep_their_partitions() {
     }
     for (topic, shards, is_compacted) in [("plain", PARTITIONS + 1, false), ("single", 1, true)] {
         copies.create(topic, shards, is_compacted);
-        let imported = copies.import(&copies.export, &format!("--topic {topic}"));
+        assert_eq!(copies.import(&copies.export, &format!("--topic {topic}")).code, if shards > 1 { 10 } else { 0 });
+        let imported = copies.import(&copies.export, &format!("--topic {topic} --allow-repartition"));
         assert_eq!((imported.code, imported.err.contains("later Kafka writes")), (0, shards > 1), "{}", imported.err);
         assert_eq!(copies.layout(topic), by_key(KEYS, shards));
     }
@@ -226,7 +227,8 @@ fn exports_with_and_without_partitions_are_the_same_input() {
     let (plain, export) = (without_partitions(&copies.export), &copies.export);
     assert_eq!(export.matches(r#","partition":1,"partitions":3}"#).count(), 4);
     copies.create("other", PARTITIONS + 1, false);
-    for (first, second, flags) in [(&plain, export, "--shard 0"), (export, &plain, "--topic other")] {
+    for (first, second, flags) in [(&plain, export, "--shard 0"), (export, &plain, "--topic other --allow-repartition")]
+    {
         let imported = copies.import(first, flags);
         assert!(imported.ok() == "12 records appended\n" && !imported.err.contains("dropped"), "{}", imported.err);
         assert_eq!(copies.import(second, flags).ok(), "0 records appended, 12 before\n");

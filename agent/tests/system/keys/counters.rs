@@ -160,16 +160,25 @@ impl Workers {
         let (pid, mut stdin) = (Pid::from_child(&holder.0), holder.0.stdin.take().unwrap());
         let mut lines = BufReader::new(holder.0.stdout.take().unwrap()).lines().map(Result::unwrap);
         let token: u64 = lines.next()?.parse().unwrap();
+        let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", pid.as_raw_nonzero()));
+        let is_guard =
+            |child: &&str| std::fs::read(format!("/proc/{child}/comm")).is_ok_and(|it| it == b"lease-guard\n");
+        let guard = children
+            .unwrap_or_default()
+            .split_whitespace()
+            .find(is_guard)
+            .and_then(|it| Pid::from_raw(it.parse().ok()?));
+        let signal_supervisor = |signal| guard.into_iter().chain([pid]).for_each(|pid| _ = kill_process(pid, signal));
         if pauses {
-            // The script has its own process group, so it keeps running with the value that it has read.
-            kill_process(pid, Signal::STOP).unwrap();
+            // After a pause of the whole machine, the script may run before the guard does, with the value that it has read.
+            signal_supervisor(Signal::STOP);
             wait_until("the lock of the paused holder has expired", || {
                 let current = self.runtime.block_on(self.kv.holder("counter")).ok()?;
                 current.is_none_or(|current| current.token > token).then_some(())
             });
         }
         let code = writeln!(stdin).ok().and_then(|()| lines.next());
-        kill_process(pid, Signal::CONT).unwrap();
+        signal_supervisor(Signal::CONT);
         let status = holder.0.wait().unwrap();
         assert!(!(pauses && status.success()), "`quorate lock` must report that it has lost the lock");
         code

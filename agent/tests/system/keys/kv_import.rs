@@ -15,7 +15,8 @@ fn kv_import_is_validated_first_and_round_trips_with_export() {
     many_keys_are_imported_and_listed_in_pages(&cluster);
 
     let consul = "\u{feff}[\r\n{\"key\":\"dir/\",\"flags\":0,\"value\":null},\r\n{\"key\":\"dir/a\",\"flags\":7,\"value\":\"eA==\"}]";
-    let imported = run_with_input(&cluster, "kv import --store consul --format json", consul);
+    assert!(run_with_input(&cluster, "kv import --store consul", consul).one_error(10).contains("--allow-loss"));
+    let imported = run_with_input(&cluster, "kv import --store consul --format json --allow-loss", consul);
     assert_eq!(imported.json(), json!({"v": 1, "keys": 2}));
     assert_eq!(json_lines(&imported.err)[0]["warning"]["code"], "dropped_fields");
     assert_eq!([get_bytes(&cluster, "consul", "dir/"), get_bytes(&cluster, "consul", "dir/a")], [&b""[..], b"x"]);

@@ -25,7 +25,7 @@ fn kv_streams_are_readable_by_name_but_not_writable() {
         run(line).ok();
     }
 
-    assert_eq!(streams(&run("tail --format json")), ["default", "$kv/default", "default", "$kv/default"]);
+    assert_eq!(streams(&run("tail --format json")), ["default"; 2]);
     for line in ["tail", "consume c -o start --until-end", "export -"] {
         assert_eq!(streams(&run(&format!("{line} --stream $kv/default --format json"))), ["$kv/default"; 2], "{line}");
     }
@@ -34,11 +34,11 @@ fn kv_streams_are_readable_by_name_but_not_writable() {
     let unnamed = run("export - -o -2");
     assert_eq!(streams(&unnamed), ["default"; 2]);
     assert!(unnamed.err.contains("warning: left out 2 records"), "{}", unnamed.err);
-    let everything = run("tail --format json").out;
+    let everything = run("tail --format json").out + &run("tail --stream $kv/default --format json").out;
     for (appended, skipped) in [(2, 0), (0, 2)] {
-        let imported = run_with_input(&cluster, "import - --id all --format json", &everything);
+        let imported = run_with_input(&cluster, "import - --id all --format json --allow-loss", &everything);
         assert_eq!((&imported.json()["records"], &imported.json()["skipped"]), (&appended.into(), &skipped.into()));
-        assert!(imported.err.contains("from line 2 on, the records of $ streams are left out"), "{}", imported.err);
+        assert!(imported.err.contains("from line 3 on, the records of $ streams are left out"), "{}", imported.err);
     }
 
     assert!(run("append x --stream $kv/default").one_error(2).contains("can only be read"));

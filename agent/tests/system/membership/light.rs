@@ -35,6 +35,9 @@ fn start_servers() -> OwnCluster {
     let [server, light] = [&[][..], &["--light"]].map(|flag| cluster.run(&[&["token", "generate"], flag].concat()).out);
     fs::write(cluster.path("servers"), server + &light).unwrap();
     fs::write(cluster.path("light"), light).unwrap();
+    for file in ["servers", "light"] {
+        fs::set_permissions(cluster.path(file), std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    }
     fs::create_dir_all(cluster.path("data")).unwrap();
     let addrs = cluster.reserve_addrs(SERVERS.len());
     for (name, addr) in SERVERS.into_iter().zip(&addrs) {

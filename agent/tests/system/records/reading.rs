@@ -101,7 +101,8 @@ fn tail_warns_at_an_agent_that_has_lost_its_leader() {
     cluster.wait_status("n1", "no leader", |status| status.leader.is_none());
     for (offset, is_incomplete) in [("-1", true), ("0", true), ("0:1", false)] {
         wait_until("the warning depends on the range", || {
-            let output = cluster.run_via("n1", &["tail", "-o", offset, "--print", "%value", "--timeout", "60s"]);
+            let output = cluster
+                .run_via("n1", &["tail", "--read", "committed", "-o", offset, "--print", "%value", "--timeout", "60s"]);
             assert_eq!(output.ok(), "first");
             assert!(!is_incomplete || output.err.contains("there may be more"), "{offset}: {}", output.err);
             (is_incomplete || output.err.is_empty()).then_some(())
@@ -133,7 +134,7 @@ fn agent_restarted_without_quorum_serves_checkpointed_records() {
     };
     cluster.run_via("n1", &["append", "first"]).ok();
     restart_only_n1(&mut cluster);
-    let output = cluster.run_via("n1", &["tail", "--timeout", "20s"]);
+    let output = cluster.run_via("n1", &["tail", "--read", "committed", "--timeout", "20s"]);
     let error = output.one_error(6);
     assert!(error.contains("not heard a leader") && error.contains("majority of the voters"), "{error}");
     cluster.restart("n2", &[]);
@@ -149,11 +150,12 @@ fn agent_restarted_without_quorum_serves_checkpointed_records() {
         checkpoints.flatten().any(|file| file.path().extension().is_some_and(|end| end == "ckpt")).then_some(())
     });
     restart_only_n1(&mut cluster);
-    let output = cluster.run_via("n1", &["tail", "-n", "1", "--print", "%value"]);
+    let output = cluster.run_via("n1", &["tail", "--read", "committed", "-n", "1", "--print", "%value"]);
     assert_eq!(output.ok(), "first");
-    let all = cluster.run_via("n1", &["tail", "--stream", "default"]);
+    let all = cluster.run_via("n1", &["tail", "--read", "committed", "--stream", "default"]);
     assert_eq!(all.ok().lines().count(), 1, "entries after the checkpoint may be uncommitted: {}", all.out);
-    let last = cluster.run_via("n1", &["tail", "--stream", "default", "-o", "-1", "--print", "%value"]);
+    let last =
+        cluster.run_via("n1", &["tail", "--read", "committed", "--stream", "default", "-o", "-1", "--print", "%value"]);
     assert_eq!(last.ok(), "first");
 }
 
@@ -173,9 +175,12 @@ fn agent_restarted_without_quorum_serves_no_hidden_record() {
     cluster.run_via("n1", &["append", "new", "--stream", "limited"]).ok();
     cluster.running().iter().for_each(|name| cluster.kill(name));
     cluster.restart("n1", &[]);
-    assert!(cluster.run_via("n1", &["tail", "--stream", "default", "--timeout", "60s"]).ok().contains("old"));
+    let tail = |stream, timeout| {
+        cluster.run_via("n1", &["tail", "--read", "committed", "--stream", stream, "--timeout", timeout])
+    };
+    assert!(tail("default", "60s").ok().contains("old"));
     wait_until("the agent gives its reason", || {
-        let output = cluster.run_via("n1", &["tail", "--stream", "limited", "--timeout", "2s"]);
+        let output = tail("limited", "2s");
         assert_eq!(output.out, "");
         output.err.contains("what stream policies hide").then_some(())
     });

@@ -57,8 +57,7 @@ fn append_without_quorum_fails_in_time_with_accurate_outcome() {
     }
     let read = cluster.run_via(&leader, &["tail", "--read", "linear", "--timeout", "2s"]);
     read.one_error(6);
-    // A plain read still returns what this agent knows to be committed.
-    assert!(cluster.run_via(&leader, &["tail"]).ok().contains("  first\n"));
+    assert!(cluster.run_via(&leader, &["tail", "--read", "committed"]).ok().contains("  first\n"));
     assert_eq!(cluster.run_via(&leader, &["status", "--check"]).code, 9);
 
     // `leave` also fails within its timeout.

@@ -203,7 +203,7 @@ fn invalid_service_or_http_address_is_rejected_with_reason() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap().to_string();
     for (args, expected) in [
-        (["--http", "localhost:1"], "is a name"),
+        (["--http", "db.example:1"], "is a name"),
         (["--service", "web=8080"], "write the port as :8080"),
         (["--service", "web=:8080/a b"], "no path"),
     ] {

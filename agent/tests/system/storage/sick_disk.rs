@@ -137,7 +137,8 @@ fn failed_fsync_terminates_agent_without_retry() {
     assert_eq!(failed.len(), 1, "tried once and never again: {failed:?}");
     assert!(code != 0, "{code}");
     let file = Path::new(&failed[0]).file_name().unwrap().to_str().unwrap();
-    let output = log.lines().last().unwrap_or_default();
+    // The thread that saves `peer-starts` meets the same fault, and may warn of it while the process exits.
+    let output = log.lines().rfind(|line| !line.contains("lineage_files")).unwrap_or_default();
     assert!(output.contains(file) && output.contains("os error 5") && output.contains("sync"), "{output}");
     println!("figure: the agent ended with {code}: {output}");
     load.wait_ack_after(Instant::now());

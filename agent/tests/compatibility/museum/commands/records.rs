@@ -82,7 +82,7 @@ fn without_agent(recorder: &mut CommandRecorder<'_>) {
 /// Runs the commands for idempotency keys, preconditions, consumers, backups and retention.
 fn records(recorder: &mut CommandRecorder<'_>, at: &[&str]) {
     recorder.run(0, "append one --id order-1 --stream orders --key alice --type created -H a=1", at);
-    recorder.run(0, "append one --id order-1 --stream orders", at);
+    recorder.run(0, "append one --id order-1 --stream orders --key alice", at);
     recorder.run(5, "append late --expect-next 0", at);
     recorder.run(5, "append late --stream orders --expect-stream-next 1", at);
     recorder.run_with_input(0, "append - --id feed --stream orders", at, b"two\nthree\n");

@@ -94,7 +94,7 @@ fn topics(recorder: &mut CommandRecorder<'_>, at: &[&str]) {
     recorder.run(0, "tail --topic orders", at);
     recorder.run(0, "consume mailer --topic orders -o start --until-end", at);
     recorder.run(0, "consumer list --topic orders", at);
-    recorder.run(0, "consume audit -o start -n 1", at);
+    recorder.run(0, "consume audit -o start -n 1 --stream $kv/default", at);
     recorder.run(0, "consumer skip audit --yes", at);
     recorder.run(0, "stream list --topic orders", at);
     recorder.run(0, "log keep --topic orders --records 1000 --yes", at);

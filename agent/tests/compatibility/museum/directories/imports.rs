@@ -15,7 +15,7 @@ fn finish_import(cluster: &Cluster, fixture: &DataDirFixture, log: &[&str]) -> V
     let mut compressed = flate2::read::GzDecoder::new(File::open(fixture.dir.join("input.ndjson.gz")).unwrap());
     std::io::copy(&mut compressed, &mut File::create(&input).unwrap()).unwrap();
     let imported: u64 = fixture.text("imported").trim().parse().unwrap();
-    let result = run(cluster, &[&["import", input.to_str().unwrap()], log].concat(), b"").json();
+    let result = run(cluster, &[&["import", input.to_str().unwrap(), "--allow-loss"], log].concat(), b"").json();
     assert_eq!([&result["records"], &result["skipped"]], [LINES - imported, imported]);
 
     let stored = records(cluster, &[&["--stream", "bulk"], log].concat());

@@ -16,8 +16,18 @@ pub(super) fn run(cluster: &Cluster, args: &[&str], input: &[u8]) -> CommandOutp
     CommandOutput::run_with_input(command.args(["--format", "json", "--timeout", "60s"]), input)
 }
 
+/// Returns the records that `args` select. Without `args`, those are all of the main log, with its internal streams.
 pub(super) fn records(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
-    lines(run(cluster, &[&["tail", "--read", "linear"], args].concat(), b"").ok())
+    let tail = |args: &[&str]| lines(run(cluster, &[&["tail"], args].concat(), b"").ok());
+    let mut all = tail(args);
+    if args.is_empty() {
+        let internal = run(cluster, &["stream", "list", "$"], b"").json();
+        for stream in internal["streams"].as_array().unwrap() {
+            all.extend(tail(&["--stream", stream["name"].as_str().unwrap()]));
+        }
+        all.sort_by_key(|record| record["offset"].as_u64());
+    }
+    all
 }
 
 fn values(records: &[Value]) -> Vec<String> {

@@ -180,7 +180,9 @@ fn imported(from: &Subject, name: &str, flags: &str) -> Vec<Received> {
     let (file, topic) = (from.path(name), &format!("{name}-{}", from.log as usize));
     create_topic(from.cluster, topic, SHARDS as u32);
     from.run(&format!("export {flags}"), &[&file]);
-    from.cluster.run_via("n1", &["import", &file, "--topic", topic, "--timeout", "60s"]).ok();
+    from.cluster
+        .run_via("n1", &["import", &file, "--topic", topic, "--timeout", "60s", "--allow-loss", "--allow-repartition"])
+        .ok();
     let mut all = fetch(from, &partitions(topic));
     // Records without a key have no order in a topic.
     all.sort_by_key(|(key, value)| (key == NULL).then(|| value.clone()));
