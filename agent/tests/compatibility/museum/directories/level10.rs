@@ -84,7 +84,7 @@ fn released_data_dirs_keep_leases_nested_snapshots_and_state_of_kafka_clients() 
     // The agent c starts from a checkpoint, and the others from their logs.
     for name in ["a", "c"] {
         let backup = cluster.path(&format!("{name}.backup"));
-        cluster.run_via(name, &["backup", backup.to_str().unwrap(), "--timeout", "60s"]).ok();
+        cluster.run_via(name, &["backup", backup.to_str().unwrap(), "--shard", "0", "--timeout", "60s"]).ok();
         assert_eq!(lease_item(&backup).as_ref(), Some(&released), "at {name}");
     }
 }

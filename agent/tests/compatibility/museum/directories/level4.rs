@@ -18,7 +18,13 @@ pub(super) fn run(cluster: &Cluster, args: &[&str], input: &[u8]) -> CommandOutp
 
 /// Returns the records that `args` select. Without `args`, those are all of the main log, with its internal streams.
 pub(super) fn records(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
-    let tail = |args: &[&str]| lines(run(cluster, &[&["tail"], args].concat(), b"").ok());
+    records_at(cluster, "a", args)
+}
+
+pub(super) fn records_at(cluster: &Cluster, agent: &str, args: &[&str]) -> Vec<Value> {
+    let tail = |args: &[&str]| {
+        lines(cluster.run_via(agent, &[&["tail", "--format", "json", "--timeout", "60s"], args].concat()).ok())
+    };
     let mut all = tail(args);
     if args.is_empty() {
         let internal = run(cluster, &["stream", "list", "$"], b"").json();

@@ -1,7 +1,7 @@
 //! Starts the cluster of each release without all its voters. An old log must reach `LEVEL_MIN` with the members that
 //! remain, because it serves no requests below that level.
 
-use super::level4::{records, run};
+use super::level4::{records, records_at, run};
 use super::level9::assert_same_records;
 use super::{DataDirFixture, start, wait_for_level};
 use crate::harness::cluster::Cluster;
@@ -40,8 +40,7 @@ fn serves_without_a_voter_that_later_returns(name: &str) {
     // The quorum then depends on the voter that has returned.
     cluster.kill("b");
     for (expected, log) in logs(&fixture) {
-        let tail = [&["tail", "--read", "linear", "--format", "json", "--timeout", "60s"], log].concat();
-        let mut current = lines(cluster.run_via("c", &tail).ok());
+        let mut current = records_at(&cluster, "c", log);
         assert_eq!(current.extract_if(.., |record| record["value"] == APPENDED).count(), 1);
         assert_same_records(&fixture, expected, current);
         run(&cluster, &[&["append", "once more", "--id", "return"], log].concat(), b"").ok();

@@ -32,7 +32,7 @@ pub(super) const READERS: &[Reader] = &[
     Reader { name: "default-table", times: everything, read: default_table },
     Reader { name: "mapping", times: originals, read: |from, name| mapping(from, name, "") },
     Reader { name: "mapping-dead", times: copies, read: |from, name| mapping(from, name, "stream = 'dead'") },
-    Reader { name: "handler", times: |log, series| log.pick(everything(log, series), 0), read: handler },
+    Reader { name: "handler", times: for_handler, read: handler },
     Reader { name: "export-import", times: of_default_stream, read: |from, name| imported(from, name, "") },
     Reader { name: "import-dead", times: copies, read: |from, name| imported(from, name, "--stream dead") },
 ];
@@ -45,8 +45,13 @@ pub(super) const RESTORED_READERS: &[Reader] = &[
     Reader { name: "restored-mapping", times: originals, read: |from, name| mapping(from, name, "") },
 ];
 
-fn originals(_: Log, _: &Series) -> usize {
-    1
+fn originals(_: Log, series: &Series) -> usize {
+    (!series.stream.starts_with('$')).into()
+}
+
+/// The handler's filter names the streams of the main log, also the internal one.
+fn for_handler(log: Log, series: &Series) -> usize {
+    log.pick(1 + copies(log, series), 0)
 }
 
 fn copies(_: Log, series: &Series) -> usize {
