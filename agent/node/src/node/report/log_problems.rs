@@ -112,10 +112,10 @@ impl LogProblems {
 /// Returns whether the replicated state proves that the next record of `consumer` cannot be read. If only some of a
 /// stream's unread records were deleted, that may take a read of the log, which `quorate doctor` does.
 fn has_lost_records(log: &LogMachine, first: u64, hidden: &Hidden, consumer: &Consumer) -> bool {
+    let Some(name) = consumer.stream.as_deref() else { return consumer.position < first };
     if consumer.lag(log).is_some_and(|lag| lag > log.next_offset().saturating_sub(first)) {
         return true;
     }
-    let Some(name) = consumer.stream.as_deref() else { return false };
     // The offset and the time of a stream's last record are unknown if it is from before feature level 4.
     let unread = log.stream(name).filter(|stream| stream.time != 0 && stream.last >= consumer.position);
     let number = if consumer.number > 0 { consumer.number } else { u64::MAX };
