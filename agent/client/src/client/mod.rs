@@ -39,6 +39,7 @@ mod nonce;
 pub(crate) mod pins;
 mod pool;
 mod probe_budget;
+mod producer_scope;
 mod reads;
 mod renewing;
 mod replicas;
@@ -67,7 +68,7 @@ pub use access::AccessList;
 pub use append::builder::AppendBuilder;
 pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;
-pub use append::resumable::{InputWriter, ProducerScope, Resumed};
+pub use append::resumable::{InputWriter, Resumed};
 pub use class::Class;
 pub use compaction::CompactionRound;
 pub use consumer::{Consume, Consumer, ConsumerLogs, IdleConsumer};
@@ -86,6 +87,7 @@ pub use lease::LeaseDeadline;
 pub use lock::{Acquire, LockFailure};
 pub use lock::{Lock, LockBuilder};
 pub use nonce::{new_long_nonce, new_nonce};
+pub use producer_scope::ProducerScope;
 pub use quorate_protocol::api::{
     AppendOptions, Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, Conflict,
     ConsumerInfo, Effect, Expect, Failure, Idempotency, MachineInfo, Member, Operated, PinInfo, Policy, ReadLevel,

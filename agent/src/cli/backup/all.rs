@@ -104,7 +104,7 @@ pub(super) async fn run(
     let base = since.map(|since| chains(&[since.into()])).transpose().map_err(unusable_base)?.unwrap_or_default();
     let main = base.get(&0).and_then(|chain| chain.files.last());
     let main = match main {
-        Some((file, None)) => super::read_previous(file, 0)?,
+        Some((file, None)) => read_previous(file, 0)?,
         _ => None,
     };
     claim(dir)?;
@@ -321,6 +321,32 @@ pub(super) fn chains(backups: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliErr
     }
     chains.retain(|shard, _| newest.contains(shard));
     Ok(chains)
+}
+
+/// Reads the backup of the log `shard` from `since`, which is a file or a directory.
+pub(super) fn read_previous(since: &Path, shard: u32) -> Result<Option<VerifiedBackup>, CliError> {
+    if input::has_directory(&[since.into()]).unwrap_or(false) {
+        let Some(file) = chains(&[since.into()])?.remove(&shard).and_then(|mut chain| chain.files.pop()) else {
+            let what = format!("{} has no backup of shard {shard}", input::name(since));
+            return Err(CliError::new(Exit::NotFound, what, "make a full backup, without --since"));
+        };
+        return read_listed(&file);
+    }
+    let previous = file::read_one(since)?;
+    previous.iter().try_for_each(|previous| check_same_shard(previous, shard))?;
+    Ok(previous)
+}
+
+/// Fails unless `since` is a backup of the shard `selected`, which is 0 for the main log.
+fn check_same_shard(since: &VerifiedBackup, selected: u32) -> Result<(), CliError> {
+    let saved = since.header.origin.as_ref().map_or(0, |origin| origin.shard);
+    if saved == selected {
+        return Ok(());
+    }
+    let log = |shard| if shard == 0 { "the main log".into() } else { format!("shard {shard}") };
+    let what = format!("that backup is of {}, not of {}", log(saved), log(selected));
+    let hint = format!("to continue it, give --shard {saved}; otherwise make a full backup, without --since");
+    Err(CliError::new(Exit::Conflict, what, hint))
 }
 
 /// Like [`chains`], in the form that a restore reads.

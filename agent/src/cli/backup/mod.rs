@@ -155,7 +155,7 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
 /// Writes the log of `client` to a single file.
 async fn write_one(client: &Client, args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     let number = client.shard_number();
-    let since = args.since.as_deref().map(|since| read_previous(since, number)).transpose()?.flatten();
+    let since = args.since.as_deref().map(|since| all::read_previous(since, number)).transpose()?.flatten();
     let origin = match number {
         0 => None,
         number => {
@@ -172,30 +172,4 @@ async fn write_one(client: &Client, args: &BackupArgs, ui: &Ui) -> Result<(), Cl
         (false, false) => ui.line(&contents.line())?,
     }
     Ok(())
-}
-
-/// Reads the backup of the log `shard` from `since`, which is a file or a directory.
-fn read_previous(since: &Path, shard: u32) -> Result<Option<VerifiedBackup>, CliError> {
-    if input::has_directory(&[since.into()]).unwrap_or(false) {
-        let Some(file) = all::chains(&[since.into()])?.remove(&shard).and_then(|mut chain| chain.files.pop()) else {
-            let what = format!("{} has no backup of shard {shard}", input::name(since));
-            return Err(CliError::new(Exit::NotFound, what, "make a full backup, without --since"));
-        };
-        return all::read_listed(&file);
-    }
-    let previous = file::read_one(since)?;
-    previous.iter().try_for_each(|previous| check_same_shard(previous, shard))?;
-    Ok(previous)
-}
-
-/// Fails unless `since` is a backup of the shard `selected`, which is 0 for the main log.
-fn check_same_shard(since: &VerifiedBackup, selected: u32) -> Result<(), CliError> {
-    let saved = since.header.origin.as_ref().map_or(0, |origin| origin.shard);
-    if saved == selected {
-        return Ok(());
-    }
-    let log = |shard| if shard == 0 { "the main log".into() } else { format!("shard {shard}") };
-    let what = format!("that backup is of {}, not of {}", log(saved), log(selected));
-    let hint = format!("to continue it, give --shard {saved}; otherwise make a full backup, without --since");
-    Err(CliError::new(Exit::Conflict, what, hint))
 }

@@ -6,36 +6,17 @@
 
 use super::matches_record_count;
 use super::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, Stopped};
+use crate::client::ProducerScope;
 use crate::client::retries::Retries;
 use crate::client::{Client, ClientError, unexpected};
 use crate::mutex::lock;
 use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
 use quorate_protocol::api::{AppendOptions, Idempotency, RequestKind, WriteEffect};
-use quorate_protocol::append_options::SHARED_SCOPE;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
-
-/// The callers for which the name of a producer means the same one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProducerScope {
-    /// Those with the same name in their certificates.
-    Own,
-    /// All with an agent's certificate. For any other caller, this is the same as `Own`.
-    Shared,
-}
-
-impl ProducerScope {
-    /// Returns what a request has in place of the caller's name.
-    pub(in crate::client) fn claim(self) -> &'static str {
-        match self {
-            Self::Own => "",
-            Self::Shared => SHARED_SCOPE,
-        }
-    }
-}
 
 /// A producer that this client has opened, with the state that earlier runs of the command left in the log.
 #[derive(Debug)]

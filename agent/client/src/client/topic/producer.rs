@@ -3,9 +3,9 @@
 use super::handle::{ShardError, Topic};
 use super::kafka_keys::TombstoneRouter;
 use super::resume::InputRoute;
+use crate::client::ProducerScope;
 use crate::client::append::ordered::{IN_FLIGHT_BYTES_DEFAULT, Pending};
 use crate::client::append::resumable::InputWriter;
-use crate::client::append::resumable::ProducerScope;
 use crate::client::error::ClientError;
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::record::Record;

@@ -4,7 +4,8 @@
 //! skips by shard, and has verified its input once it has passed the shard that is furthest ahead.
 
 use super::handle::{ShardError, Topic};
-use crate::client::append::resumable::{ProducerScope, Resumed};
+use crate::client::ProducerScope;
+use crate::client::append::resumable::Resumed;
 use crate::client::error::ClientError;
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::limits::shown;
