@@ -497,7 +497,8 @@ mod tests {
     /// has a variable: a time to live or a prefix that was exported for one command must not delete keys in another.
     /// `--topic` and `--shard` have none, because they choose what is deleted, and neither have the flags that choose what
     /// is recovered, restored or resumed, or who gets or loses access. `kafka config` has none, because `QUORATE_SET` is that
-    /// of `autopilot config`. `--allow-repartition` has none, because it accepts a risk, as `--yes` does.
+    /// of `autopilot config`. `--allow-repartition`, `--allow-loss` and `export --read` have none, because they accept a risk,
+    /// as `--yes` does.
     #[test]
     fn flag_environment_variables_are_named_after_flags() {
         fn walk(command: &clap::Command) {
@@ -509,9 +510,15 @@ mod tests {
                 };
                 if ["topic", "shard", "key-separator", "resume", "tombstone"].contains(&long)
                     || ["compact", "min-lag", "max-lag", "tombstone-retention"].contains(&long)
-                    || [("agent", "check"), ("export", "key"), ("backup", "all"), ("console", "port")]
-                        .contains(&(command.get_name(), long))
-                    || command.get_name() == "import" && long == "allow-repartition"
+                    || [
+                        ("agent", "check"),
+                        ("export", "key"),
+                        ("export", "read"),
+                        ("backup", "all"),
+                        ("console", "port"),
+                    ]
+                    .contains(&(command.get_name(), long))
+                    || command.get_name() == "import" && long.starts_with("allow-")
                     || ["revoke", "grant", "names", "compact", "rebuild"].contains(&command.get_name())
                     || command.get_name() == "drop" && ["idle", "dry-run"].contains(&long)
                     || command.get_name() == "api" && ["ip", "host"].contains(&long)

@@ -17,6 +17,7 @@ use quorate_protocol::api::{CommandProtocol, Protocol};
 use quorate_protocol::codec;
 use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
+use quorate_protocol::levels::LEVEL_LOG_CONTENTS;
 use quorate_raft::wal::{Entry, EntryKind};
 use quorate_raft::{Configuration, LogIndex, NodeId, Run, Wall};
 use std::collections::BTreeMap;
@@ -80,6 +81,9 @@ impl ReplayState {
             EntryKind::Normal if header.count > 0 => {
                 if let Err(why) = self.state.log.append(header.base_offset, header.count, &entry.payload(), time) {
                     self.error.get_or_insert(format!("entry {}: {why}", header.index));
+                }
+                if at.level >= LEVEL_LOG_CONTENTS {
+                    self.state.log.contents.add(header, &entry.payload());
                 }
             }
             EntryKind::Founding => {

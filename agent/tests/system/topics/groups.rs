@@ -193,10 +193,10 @@ fn join_and_signal_during_a_batch_repeat_no_record() {
     // Two workers with an end print each record once between them.
     let printed = CommandOutput::run(&mut consume(&cluster, "printer", &["-n", "3"])).ok().to_owned();
     assert_eq!(printed.lines().count(), 3);
-    let start = |_| Program::start(consume(&cluster, "printer", &["--until-end"]).stdout(Stdio::piped()));
-    let outputs = [0, 1].map(start).map(Program::wait_with_output);
-    assert!(outputs.iter().all(|output| output.status.success()));
-    let printed = outputs.iter().fold(printed, |all, output| all + str::from_utf8(&output.stdout).unwrap());
+    // Both outputs must be read at once, because a worker keeps its shard until its reader has taken the records.
+    let print = || CommandOutput::run(&mut consume(&cluster, "printer", &["--until-end"]));
+    let outputs = std::thread::scope(|scope| [0, 1].map(|_| scope.spawn(print)).map(|worker| worker.join().unwrap()));
+    let printed = outputs.iter().fold(printed, |all, output| all + output.ok());
     let mut positions: Vec<&str> = printed.lines().map(|line| line.split(' ').next().unwrap()).collect();
     positions.sort_unstable();
     let expected: Vec<String> = (0..16).map(|i| format!("{}/{}", i / 4 + 1, i % 4)).collect();

@@ -35,7 +35,7 @@ enum Item {
 
 impl Contents {
     /// Accounts for an entry with the records `batch`.
-    pub(super) fn add(&mut self, header: &EntryHeader, batch: &[u8]) {
+    pub(crate) fn add(&mut self, header: &EntryHeader, batch: &[u8]) {
         self.known_from.get_or_insert(header.base_offset);
         if is_kv_batch(batch) {
             self.add_internal(header.base_offset, header.count.into());

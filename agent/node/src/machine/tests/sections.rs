@@ -85,7 +85,7 @@ fn failed_write_ends_the_save_with_its_error() {
             if self.0 == self.1 { Err(self.0) } else { Ok(()) }
         }
     }
-    let state = FullLog::new().complete_state();
+    let state = with_fingerprint(FullLog::new().complete_state());
     for section in written_sections() {
         assert_eq!(state.save(&mut FailsInSection(section.kind, 0)), Err(section.kind));
     }
