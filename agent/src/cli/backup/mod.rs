@@ -16,7 +16,7 @@ use quorate_protocol::topics::TopicFilter;
 use quorate_server::backup::VerifiedBackup;
 use serde::Serialize;
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Arguments of `quorate backup`.
 #[derive(Debug, Args)]
