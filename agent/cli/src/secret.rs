@@ -4,8 +4,8 @@ use crate::output::CliError;
 
 /// Makes standard output private if it is a regular file. Call this before a secret is printed.
 ///
-/// A file that already has content, such as a log or a list of tokens, keeps the access of its group, which somebody
-/// has probably chosen. Files that the shell has just created have only what the umask gave them.
+/// A file that already has content, such as a log or a list of tokens, keeps the access of its group, which is
+/// probably deliberate. Files that the shell has just created have only what the umask gave them.
 pub fn protect_stdout() -> Result<(), CliError> {
     #[cfg(unix)]
     {

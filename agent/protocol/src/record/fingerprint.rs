@@ -1,4 +1,4 @@
-//! The fingerprint that is stored with an idempotency key, and tells a retry from another use of that key.
+//! The fingerprint that is stored with an idempotency key, and distinguishes a retry from a reuse of that key.
 //!
 //! Fingerprints are stored in the log, so the way in which they are computed never changes.
 

@@ -135,7 +135,7 @@ impl Topic {
         self.shards().len() > 1 && record.effective_value().is_none() && record.effective_key().is_some()
     }
 
-    /// Returns for each shard whether it has keys from Kafka, or `None` if only a search can tell.
+    /// Returns for each shard whether it has keys from Kafka, or `None` if that is unknown without a search.
     async fn kafka_key_reports(&self) -> Result<Vec<Option<bool>>, ClientError> {
         let report = |shard: Client| async move {
             match shard.query_machine::<KafkaKeyProtocol>(&()).await {

@@ -1,4 +1,4 @@
-//! What kinds of records a log has, from feature level 14 on, so that nobody has to read it to find out.
+//! A summary of the kinds of records in a log, from feature level 14 on. Queries use it instead of reading the log.
 
 use crate::machine::sections::ExtraSection;
 use quorate_protocol::codec;
