@@ -15,7 +15,8 @@ fn datacenter_has_the_configured_name_at_the_port_and_in_dns() {
     expect(register(&api, json!({"Name": "web", "Port": 80})), 200, "");
     assert_eq!(get(&api, "catalog/datacenters"), json!(["berlin"]));
     assert_eq!(get(&api, "health/service/web?dc=berlin")[0]["Node"]["Datacenter"], "berlin");
-    assert!(!api.get("/v1/agent/self").text().contains("dc1"));
+    // Without the quotes, a random hexadecimal id could match.
+    assert!(!api.get("/v1/agent/self").text().contains(r#""dc1""#));
     expect(api.get("/v1/catalog/services?dc=dc1"), 500, "--datacenter");
     for (name, answers) in [("web.service.berlin.consul", 1), ("web.service.consul", 1), ("web.service.dc1.consul", 0)]
     {
