@@ -11,6 +11,7 @@ mod exec;
 mod group;
 mod print;
 mod supervisor;
+mod unread;
 
 pub use arguments::ConsumeArgs;
 pub use arguments::parse_start;

@@ -135,7 +135,8 @@ impl Exec<'_> {
             return Ok(None);
         }
         consumer.certain().await.map_err(BatchError::Client)?;
-        self.supervisor.run(&mut shell(self.command, consumer), input, consumer).await.map_err(BatchError::Fatal)
+        let mut shell = shell(self.command, consumer);
+        self.supervisor.run(&mut shell, input, consumer, self.ui).await.map_err(BatchError::Fatal)
     }
 }
 

@@ -1,5 +1,6 @@
-//! Prints a consumer's records, and marks each as done once it has left the pipe.
+//! Prints a consumer's records, and marks each as done once its reader has taken it.
 
+use super::unread::unread_bytes;
 use crate::output::{CliError, Ui, json_line};
 use crate::record::{RecordObject, line};
 use quorate_client::client::{Consumer, Item};
@@ -81,16 +82,4 @@ impl Drop for Progress<'_> {
     fn drop(&mut self) {
         self.mark_taken();
     }
-}
-
-/// Returns the number of bytes that wait in standard output, if that is a pipe.
-fn unread_bytes() -> usize {
-    #[cfg(unix)]
-    {
-        use rustix::fs::{FileType, fstat};
-        if fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo) {
-            return rustix::io::ioctl_fionread(io::stdout()).map_or(0, |bytes| bytes as usize);
-        }
-    }
-    0
 }

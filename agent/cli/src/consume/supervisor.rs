@@ -2,7 +2,7 @@
 
 #[cfg(unix)]
 use crate::guard::{Guard, Terminal};
-use crate::output::CliError;
+use crate::output::{CliError, Ui};
 use quorate_client::client::{Consumer, LeaseDeadline};
 use quorate_client::named_file::Rights;
 use quorate_server::server::lifecycle::children::{Child, GRACE, Group};
@@ -10,6 +10,10 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 use tokio::process::Command;
+
+/// How long a command's background processes run before the user learns that the batch waits for them.
+#[cfg(unix)]
+const NOTE_AFTER: Duration = Duration::from_secs(2);
 
 /// Owns the most recent command, so that it can be terminated gracefully after [`run`](Self::run) was cancelled.
 pub(super) struct Supervisor {
@@ -22,7 +26,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// Ctrl-C must not reach the command of a group's worker, which may finish its batch.
     pub(super) fn start(is_worker: bool) -> Result<Self, CliError> {
-        // A process group also holds the processes whose parents have ended, but cannot read from the terminal.
+        // A command in a process group of its own could not read from the terminal.
         #[cfg(unix)]
         let is_shared = !is_worker && Terminal::open().is_some();
         #[cfg(not(unix))]
@@ -35,21 +39,27 @@ impl Supervisor {
         })
     }
 
-    /// Runs `command` with `input`. Returns `None` if it was stopped because the lease may have ended.
+    /// Runs `command` with `input`, until its background processes have ended too. Returns `None` if it was stopped
+    /// because the lease may have ended.
     pub(super) async fn run(
         &mut self,
         command: &mut Command,
         input: &[u8],
         consumer: &Consumer,
+        ui: &Ui,
     ) -> Result<Option<ExitStatus>, CliError> {
-        let child = Rights::of_invoker().run(|| Child::spawn(command, self.group)).map_err(cannot_run)?;
+        let spawn = cfg_select! {
+            unix => Child::spawn_job,
+            _ => Child::spawn,
+        };
+        let child = Rights::of_invoker().run(|| spawn(command, self.group)).map_err(cannot_run)?;
         let (child, deadline) = (self.child.insert(child), consumer.deadline());
         // The command gets its records only once it is guarded.
         #[cfg(unix)]
         self.guard.watch(child.id().unwrap_or_default(), self.group, deadline.clone())?;
         let status = tokio::select! {
             biased;
-            status = child.feed_and_wait(input) => Some(status.map_err(cannot_run)?),
+            status = complete(child, input, ui) => Some(status.map_err(cannot_run)?),
             _ = consumer.lost() => None,
         };
         if status.is_none() {
@@ -72,11 +82,28 @@ impl Supervisor {
     }
 }
 
-/// Terminates the command with the rights that started it, because it may have switched to any user.
+/// Feeds `input` to the command, and returns the shell's status once all the command's processes have ended.
+async fn complete(child: &mut Child, input: &[u8], ui: &Ui) -> io::Result<ExitStatus> {
+    let status = child.feed_and_wait(input).await?;
+    #[cfg(unix)]
+    if tokio::time::timeout(NOTE_AFTER, as_invoker(child.wait_for_job())).await.is_err() {
+        ui.note("the command has ended; the batch is done when its background processes have ended too");
+        as_invoker(child.wait_for_job()).await;
+    }
+    #[cfg(not(unix))]
+    let _ = ui;
+    Ok(status)
+}
+
 async fn terminate(child: &mut Child, grace: Duration) {
-    let mut terminating = std::pin::pin!(child.terminate(grace));
+    as_invoker(child.terminate(grace)).await;
+}
+
+/// Runs `future` with the rights that started the command, because that may have switched to any user.
+async fn as_invoker(future: impl Future<Output = ()>) {
+    let mut future = std::pin::pin!(future);
     // The rights last for one poll, so that no other future on this thread gets them.
-    std::future::poll_fn(|context| Rights::of_invoker().run(|| terminating.as_mut().poll(context))).await;
+    std::future::poll_fn(|context| Rights::of_invoker().run(|| future.as_mut().poll(context))).await;
 }
 
 pub(super) fn cannot_run(error: impl Into<io::Error>) -> CliError {

@@ -8,6 +8,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::parent_id;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub fn serve() -> Option<ExitCode> {
     for signal in [SIGHUP, SIGINT, SIGQUIT, SIGTERM] {
         let _ = signal_hook::flag::register(signal, Arc::default());
     }
-    let mut state = State { terminal: Terminal::open(), watched: None, deadline: None };
+    let mut state = State { parent: parent_id(), terminal: Terminal::open(), watched: None, deadline: None };
     // An error means that the parent has ended, as the end of the input does.
     let _ = io::stdin().as_fd().try_clone_to_owned().and_then(|socket| state.follow(&socket.into()));
     state.kill();
@@ -33,18 +34,19 @@ pub fn serve() -> Option<ExitCode> {
 }
 
 struct State {
+    parent: u32,
     terminal: Option<Terminal>,
     watched: Option<Watched>,
     /// When to kill the command. It is `None` once the command has ended or was killed.
     deadline: Option<Duration>,
 }
 
-#[derive(Clone, Copy)]
 struct Watched {
     command: Pid,
     leads_group: bool,
     parent_group: Option<Pid>,
-    is_killed: bool,
+    /// It is `None` once they were killed.
+    processes: Option<Processes>,
 }
 
 impl State {
@@ -74,8 +76,11 @@ impl State {
             ["until", nanoseconds] => self.deadline = nanoseconds.parse().ok().map(Duration::from_nanos),
             ["watch", command, group, parent] => {
                 let (leads_group, parent_group) = (group == "own", pid(parent));
-                self.watched =
-                    pid(command).map(|command| Watched { command, leads_group, parent_group, is_killed: false });
+                self.watched = pid(command).map(|command| {
+                    let processes = Processes::of(command.as_raw_nonzero().get().unsigned_abs(), leads_group);
+                    let processes = Some(processes.marked_by(self.parent, Pid::as_raw(parent_group)));
+                    Watched { command, leads_group, parent_group, processes }
+                });
             }
             ["done"] => (self.watched, self.deadline) = (None, None),
             [request] => {
@@ -90,9 +95,8 @@ impl State {
     /// Kills the command only once, because its process id may be reused afterwards.
     fn kill(&mut self) {
         self.deadline = None;
-        if let Some(watched) = self.watched.as_mut().filter(|watched| !watched.is_killed) {
-            Processes::of(watched.command.as_raw_nonzero().get().unsigned_abs(), watched.leads_group).kill();
-            watched.is_killed = true;
+        if let Some(mut processes) = self.watched.as_mut().and_then(|watched| watched.processes.take()) {
+            processes.kill();
         }
     }
 

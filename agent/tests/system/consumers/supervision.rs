@@ -8,6 +8,8 @@ use crate::keys::lock_command::{line_in, state};
 use crate::topics::fixture::create_topic;
 use rustix::process::Signal;
 use std::io::Read;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,9 +19,9 @@ enum Fault {
     CutOff,
 }
 
-/// Starts a supervisor whose first command ignores SIGTERM, and runs until it is killed. Later ones succeed.
+/// Starts a supervisor whose first command leaves a process behind that ignores SIGTERM. Later ones succeed.
 fn start(cluster: &Cluster, name: &str, line: &str) -> (Program, String) {
-    let script = format!("[ -e {name} ] && exit; cat >/dev/null; trap '' TERM; sleep 300 & echo $$ $! > {name}; wait");
+    let script = format!("[ -e {name} ] && exit; cat >/dev/null; trap '' TERM; sleep 300 & echo $$ $! > {name}");
     let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
     let program = Program::start(command.arg(script).current_dir(cluster.path("")).stdin(Stdio::null()));
     (program, line_in(cluster, name))
@@ -71,4 +73,24 @@ fn printing_consumer_commits_only_what_its_reader_has_taken() {
     assert!(consume.wait().success());
     let rest = run(&cluster, "consume reader --until-end");
     assert_eq!(Vec::from_iter(rest.ok().lines().map(|line| &line[line.len() - 1..])), ["2", "3", "4"]);
+}
+
+#[test]
+fn printing_consumer_commits_nothing_that_waits_in_a_socket() {
+    let cluster = Cluster::of(1);
+    run_with_input(&cluster, "append -", "1\n2\n").ok();
+    let (mut reader, writer) = UnixStream::pair().unwrap();
+    let arguments = ["consume", "reader", "-o", "start", "--until-end"];
+    let consume = Program::start(cluster.command(&arguments).stdout(OwnedFd::from(writer)));
+    reader.read_exact(&mut [0]).unwrap();
+    drop(reader);
+    assert!(consume.wait().success());
+    assert_eq!(run(&cluster, "consume reader --until-end").ok().lines().count(), 2);
+
+    run(&cluster, "append 3").ok();
+    let (reader, writer) = UnixStream::pair().unwrap();
+    let consume = Program::start(cluster.command(&arguments).stdout(OwnedFd::from(writer)));
+    assert_eq!(std::io::read_to_string(reader).unwrap().lines().count(), 1);
+    assert!(consume.wait().success());
+    assert_eq!(run(&cluster, "consume reader --until-end").ok(), "");
 }

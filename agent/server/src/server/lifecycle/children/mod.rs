@@ -1,7 +1,8 @@
 //! Child processes: the shell commands of handlers, health checks and `consume --exec`.
 //!
 //! Terminating a command sends SIGTERM and, after a grace period, SIGKILL to it and to all its descendants. A command
-//! that exits on its own is no longer tracked, so its background processes keep running.
+//! that exits on its own is no longer tracked, so its background processes keep running, unless it was started with
+//! [`Child::spawn_job`].
 
 mod capture;
 #[cfg(unix)]
@@ -17,6 +18,11 @@ use tokio::process::Command;
 
 /// The time between SIGTERM and SIGKILL. It is well below the 10 s that `docker stop` allows the whole process.
 pub const GRACE: Duration = Duration::from_secs(5);
+
+/// The interval for polling whether a command's descendants have exited. They must be polled, because this process can
+/// wait only for its direct child, the shell.
+#[cfg(unix)]
+const POLL: Duration = Duration::from_millis(10);
 
 /// Returns a command that runs `line` in the system's shell.
 pub fn shell(line: &str) -> Command {
@@ -42,6 +48,9 @@ pub struct Child {
     shell: tokio::process::Child,
     #[cfg_attr(not(unix), allow(dead_code))]
     group: Group,
+    /// The processes of a job, until all of them have ended.
+    #[cfg(unix)]
+    job: Option<processes::Processes>,
 }
 
 impl Child {
@@ -51,7 +60,34 @@ impl Child {
         if group == Group::Own {
             command.process_group(0);
         }
-        Ok(Self { shell: command.spawn()?, group })
+        Ok(Self {
+            shell: command.spawn()?,
+            group,
+            #[cfg(unix)]
+            job: None,
+        })
+    }
+
+    /// Starts `command` as a job, which includes the processes that it leaves behind in its process group.
+    #[cfg(unix)]
+    pub fn spawn_job(command: &mut Command, group: Group) -> io::Result<Self> {
+        let supervisor = std::process::id();
+        let mut child = Self::spawn(command.env(processes::SUPERVISOR_VARIABLE, supervisor.to_string()), group)?;
+        let job = child.id().map(|id| processes::Processes::of(id, group == Group::Own));
+        child.job = job.map(|job| job.marked_by(supervisor, nix::unistd::getpgrp().as_raw()));
+        Ok(child)
+    }
+
+    /// Waits until the processes that a job's shell has left behind have ended.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    #[cfg(unix)]
+    pub async fn wait_for_job(&mut self) {
+        while self.job.as_mut().is_some_and(processes::Processes::any_left) {
+            tokio::time::sleep(POLL).await;
+        }
+        self.job = None;
     }
 
     /// Returns the process id of the shell, unless it has been reaped.
@@ -77,17 +113,15 @@ impl Child {
         }
     }
 
-    /// Terminates the command and all its descendants. Does nothing if the shell has already been reaped.
+    /// Terminates the command and all its descendants. Does nothing if it has already ended.
     ///
     /// # Cancel safety
     /// If the future is dropped, some of the processes may still run.
     pub async fn terminate(&mut self, grace: Duration) {
         #[cfg(unix)]
-        if let Some(id) = self.shell.id() {
-            /// The interval for polling whether the descendants have exited. They must be polled, because this process
-            /// can wait only for its direct child, the shell.
-            const POLL: Duration = Duration::from_millis(10);
-            let mut processes = processes::Processes::of(id, self.group == Group::Own);
+        if let Some(mut processes) =
+            self.job.take().or_else(|| Some(processes::Processes::of(self.shell.id()?, self.group == Group::Own)))
+        {
             processes.send_sigterm();
             let exited = async {
                 let _ = self.shell.wait().await;

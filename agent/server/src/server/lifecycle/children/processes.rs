@@ -1,5 +1,6 @@
 //! Finds and signals the processes that belong to one command.
 
+use nix::unistd::{Pid as RawPid, getpgid};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use std::fs;
 
@@ -8,21 +9,44 @@ use std::fs;
 /// then probably doing the command's cleanup.
 const CLEANUP_AGE: u64 = 10;
 
+/// The environment variable that marks the processes of a command which shares its supervisor's process group. Its value
+/// is the supervisor's process id.
+pub const SUPERVISOR_VARIABLE: &str = "QUORATE_SUPERVISOR";
+
 /// The processes of one command: the shell, the shell's descendants, and the shell's process group if the shell leads
 /// one. The group alone is not enough, because some programs, such as `timeout`, leave it.
 ///
 /// Descendants are found only through Linux's `/proc`.
+#[derive(Debug)]
 pub struct Processes {
     shell: i32,
+    /// When the shell started, which distinguishes it from a later process with its id.
+    started: Option<u64>,
     group: Option<Pid>,
+    mark: Option<Mark>,
     tree: Vec<i32>,
+}
+
+/// Identifies the processes of a command in a shared group, also those whose parents have ended.
+#[derive(Debug)]
+struct Mark {
+    group: i32,
+    /// The entry of [`SUPERVISOR_VARIABLE`] in their environment.
+    entry: String,
 }
 
 #[doc(hidden)]
 impl Processes {
     pub fn of(shell: u32, leads_group: bool) -> Self {
         let shell = i32::try_from(shell).unwrap_or_default();
-        Self { shell, group: Pid::from_raw(shell).filter(|_| leads_group), tree: vec![shell] }
+        let started = Stat::of(shell).map(|stat| stat.started);
+        Self { shell, started, group: Pid::from_raw(shell).filter(|_| leads_group), mark: None, tree: vec![shell] }
+    }
+
+    /// Includes the processes in the shared group `group` that have inherited [`SUPERVISOR_VARIABLE`] from `supervisor`.
+    pub fn marked_by(self, supervisor: u32, group: i32) -> Self {
+        let mark = Mark { group, entry: format!("{SUPERVISOR_VARIABLE}={supervisor}") };
+        Self { mark: self.group.is_none().then_some(mark), ..self }
     }
 
     /// Sends SIGTERM once to each process, and SIGCONT so that a stopped one can act on it.
@@ -43,7 +67,19 @@ impl Processes {
     /// Returns whether any process remains, after the shell was reaped.
     pub fn any_left(&mut self) -> bool {
         self.tree.retain(|pid| Stat::of(*pid).is_some_and(|stat| !stat.is_zombie));
-        !self.tree.is_empty() || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
+        // A scan misses a process whose parent creates it and ends meanwhile, so it is repeated once.
+        !self.tree.is_empty() || self.any_in_group() || self.any_in_group()
+    }
+
+    fn any_in_group(&self) -> bool {
+        if let Some(group) = self.group {
+            // Zombies count for the system call, and the init process of a container may never reap them.
+            return test_kill_process_group(group).is_ok() && (!has_own_proc() || members(self.shell).next().is_some());
+        }
+        let Some(mark) = &self.mark else { return false };
+        // A process has no environment while it executes another program.
+        let is_unknown = |pid, stat: &Stat| Some(stat.started) >= self.started && environment(pid) == Some(Vec::new());
+        members(mark.group).any(|(pid, stat)| is_unknown(pid, &stat) || mark.is_on(pid))
     }
 
     pub fn kill(&mut self) {
@@ -61,6 +97,14 @@ impl Processes {
 
     /// Records the current descendants, so that they are still known after their parents have ended.
     pub fn add_descendants(&mut self) {
+        if self.started != Stat::of(self.shell).map(|stat| stat.started) {
+            self.tree.retain(|pid| *pid != self.shell);
+        }
+        if let Some(mark) = &self.mark {
+            let marked = members(mark.group).map(|(pid, _)| pid).filter(|pid| mark.is_on(*pid));
+            let new: Vec<i32> = marked.filter(|pid| !self.tree.contains(pid)).collect();
+            self.tree.extend(new);
+        }
         let mut next = 0;
         while let Some(parent) = self.tree.get(next).filter(|_| has_own_proc()) {
             let threads = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
@@ -72,6 +116,25 @@ impl Processes {
             next += 1;
         }
     }
+}
+
+impl Mark {
+    fn is_on(&self, pid: i32) -> bool {
+        environment(pid).is_some_and(|all| all.split(|byte| *byte == 0).any(|entry| entry == self.entry.as_bytes()))
+    }
+}
+
+fn environment(pid: i32) -> Option<Vec<u8>> {
+    fs::read(format!("/proc/{pid}/environ")).ok()
+}
+
+/// Returns the live processes of `group`.
+fn members(group: i32) -> impl Iterator<Item = (i32, Stat)> {
+    // The group of a kernel thread is zero, which rustix does not expect.
+    let is_member = move |pid: &i32| getpgid(Some(RawPid::from_raw(*pid))) == Ok(RawPid::from_raw(group));
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(is_member).filter_map(|pid| Some((pid, Stat::of(pid).filter(|stat| !stat.is_zombie)?)))
 }
 
 /// Returns whether `/proc` belongs to this PID namespace. Otherwise its PIDs refer to other processes.

@@ -69,3 +69,20 @@ async fn background_process_outlives_command_and_can_write_output() {
     std::fs::write(dir.path().join("go"), "").unwrap();
     read_line(&dir.path().join("alive")).await;
 }
+
+#[tokio::test]
+async fn job_includes_its_orphans_but_no_daemon() {
+    for group in [Group::Own, Group::Shared] {
+        let dir = tempfile::tempdir().unwrap();
+        let line = "(sleep 600 & echo $! > orphan); setsid sh -c 'echo $$ > daemon; exec sleep 600' &";
+        let mut job = Child::spawn_job(shell(line).current_dir(dir.path()), group).unwrap();
+        assert!(job.feed_and_wait(b"").await.unwrap().success());
+        let orphan = read_line(&dir.path().join("orphan")).await;
+        let daemon = read_line(&dir.path().join("daemon")).await;
+        assert!(tokio::time::timeout(Duration::from_millis(50), job.wait_for_job()).await.is_err(), "{group:?}");
+        job.terminate(Duration::from_millis(50)).await;
+        until(|| !is_running(&orphan)).await;
+        assert!(is_running(&daemon), "{group:?}");
+        processes::Processes::of(daemon.parse().unwrap(), true).kill();
+    }
+}
