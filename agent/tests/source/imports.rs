@@ -44,9 +44,9 @@ const LAYERS: [(&str, &[&str]); 5] = [
     ),
     (
         "agent/node",
-        &["id_for_tests", "bootstrap sizes", "machine", "checkpoint compaction", "node", "start wire", "sim"],
+        &["id_for_tests", "bootstrap sizes", "machine", "checkpoint compaction", "entry node", "start wire", "sim"],
     ),
-    ("agent/client", &["id_map mutex named_file resolver", "trust", "client", "state"]),
+    ("agent/client", &["id_map mutex named_file", "resolver", "trust", "client", "state"]),
     ("agent/gateway", &["accept", "json", "gateway"]),
     ("agent/server", &["config", "descriptor", "server", "backup"]),
 ];

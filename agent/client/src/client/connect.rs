@@ -5,16 +5,18 @@
 use super::backoff;
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
+use crate::resolver;
 use quorate_certs::Refusal;
 use quorate_protocol::api::{self, not_applied};
 use quorate_protocol::levels::{self, LEVEL_MIN};
 use quorate_protocol::limits::shown;
 use quorate_transport::rpc::{RpcClient, RpcConnection};
 use quorate_transport::{Code, DialError};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after which the next address is tried while earlier attempts are still pending.
@@ -106,47 +108,63 @@ async fn try_addresses(
     deadline: Instant,
 ) -> Result<(String, RpcConnection), Vec<DialFailure>> {
     let mut failures = Vec::new();
-    let mut queue = std::collections::VecDeque::new();
+    let (mut queue, mut lookups) = (VecDeque::new(), JoinSet::new());
     for addr in addrs {
-        match timeout_at(deadline, tokio::net::lookup_host(addr.as_str())).await {
-            Ok(Ok(found)) => {
-                let found: Vec<SocketAddr> = found.collect();
-                queue.extend(found.into_iter().map(|socket| (addr.clone(), socket)));
-            }
-            Ok(Err(error)) => {
-                failures.push(DialFailure::unreachable(format!("{} does not resolve: {error}", shown(addr))));
-            }
-            Err(_) => {
-                failures.push(DialFailure::unreachable(format!("{} did not resolve in time", shown(addr))));
-            }
+        match addr.parse::<SocketAddr>() {
+            Ok(socket) => queue.push_back((addr.clone(), socket)),
+            // The other addresses are retried after this time, while the lookup continues.
+            Err(_) => drop(lookups.spawn(resolve(addr.clone(), deadline.min(Instant::now() + CONNECT_TIMEOUT)))),
         }
     }
-    queue.truncate(ADDRESSES_MAX);
-    let mut attempts = JoinSet::new();
+    let rank = |(addr, _): &(String, SocketAddr)| addrs.iter().position(|it| it == addr);
+    // The caller's order is kept for the names that resolve at once.
+    let mut next_at = Instant::now() + if lookups.is_empty() { Duration::ZERO } else { STAGGER };
+    let (mut attempts, mut started) = (JoinSet::new(), 0);
     loop {
-        if let Some((addr, socket)) = queue.pop_front() {
+        let is_due = Instant::now() >= next_at || attempts.is_empty() && (started > 0 || lookups.is_empty());
+        queue.truncate(ADDRESSES_MAX - started);
+        if is_due && let Some((addr, socket)) = queue.pop_front() {
             let rpc = rpc.clone();
             let connect_timeout = deadline.saturating_duration_since(Instant::now()).min(CONNECT_TIMEOUT);
             attempts
                 .spawn(async move { rpc.connect(socket, connect_timeout).await.map(|connection| (addr, connection)) });
+            (started, next_at) = (started + 1, Instant::now() + STAGGER);
         }
-        let more = !queue.is_empty();
         tokio::select! {
-            ended = attempts.join_next() => match ended {
-                // Dropping the `JoinSet` aborts the other attempts.
-                Some(Ok(Ok((addr, connection)))) => match check_level(&connection) {
-                    Ok(()) => return Ok((addr, connection)),
-                    Err(failure) => failures.push(failure),
-                },
-                // Revocation is final, so the addresses that have not responded do not matter.
-                Some(Ok(Err(error))) if is_revoked(&error) => return Err(vec![dial_failure(&error)]),
-                Some(Ok(Err(error))) => failures.push(dial_failure(&error)),
-                Some(Err(error)) => failures.push(DialFailure::unreachable(error.to_string())),
-                None if more => {}
-                None => return Err(failures),
+            Some(resolved) = lookups.join_next() => match resolved {
+                Ok(Ok(found)) => {
+                    queue.extend(found);
+                    queue.make_contiguous().sort_by_cached_key(rank);
+                }
+                Ok(Err(failure)) => failures.push(failure),
+                Err(error) => failures.push(DialFailure::unreachable(error.to_string())),
             },
-            () = sleep(STAGGER), if more => {}
+            Some(ended) = attempts.join_next() => {
+                next_at = Instant::now();
+                match ended {
+                    // Dropping the `JoinSet` aborts the other attempts.
+                    Ok(Ok((addr, connection))) => match check_level(&connection) {
+                        Ok(()) => return Ok((addr, connection)),
+                        Err(failure) => failures.push(failure),
+                    },
+                    // Revocation is final, so the addresses that have not responded do not matter.
+                    Ok(Err(error)) if is_revoked(&error) => return Err(vec![dial_failure(&error)]),
+                    Ok(Err(error)) => failures.push(dial_failure(&error)),
+                    Err(error) => failures.push(DialFailure::unreachable(error.to_string())),
+                }
+            }
+            () = sleep_until(next_at), if !queue.is_empty() => {}
+            else => return Err(failures),
         }
+    }
+}
+
+/// Returns the socket addresses of `addr`, each with `addr`.
+async fn resolve(addr: String, deadline: Instant) -> Result<Vec<(String, SocketAddr)>, DialFailure> {
+    match timeout_at(deadline, resolver::resolve(&addr)).await {
+        Ok(Ok(found)) => Ok(found.into_iter().map(|socket| (addr.clone(), socket)).collect()),
+        Ok(Err(error)) => Err(DialFailure::unreachable(format!("{} does not resolve: {error}", shown(&addr)))),
+        Err(_) => Err(DialFailure::unreachable(format!("{} did not resolve in time", shown(&addr)))),
     }
 }
 

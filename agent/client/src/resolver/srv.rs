@@ -3,18 +3,15 @@
 use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::rdata::SRV;
 use hickory_proto::rr::{Name, RData, RecordType};
+use resolv_conf::ScopedIp;
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
-/// How long one name server may take. A second one can then answer within the 5 s of an attempt to enrol.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often each name server is asked for one name, because a datagram may be lost.
-const ATTEMPTS: usize = 2;
 /// Maximum number of records that are followed. Each may need a lookup, and one agent is enough to find the others.
 const TARGETS_MAX: usize = 64;
 /// How long the other targets may take once one has resolved. A broken zone must not hide the agents that run.
@@ -30,23 +27,54 @@ pub(super) struct NameServers {
     search: Vec<String>,
     /// A name with fewer dots is tried in the search domains first.
     ndots: usize,
+    /// How long one name server may take.
+    timeout: Duration,
+    /// How often each name server is asked for one name, because a datagram may be lost.
+    attempts: usize,
+    uses_only_tcp: bool,
+    /// The contents of `/etc/hosts`.
+    hosts: String,
 }
 
 impl NameServers {
     pub(super) fn of_system() -> io::Result<Self> {
-        let unreadable = |error| io::Error::other(format!("cannot read {RESOLV_CONF}: {error}"));
-        Ok(Self::parse(&std::fs::read(RESOLV_CONF).map_err(unreadable)?))
+        // As for the system's resolver, a missing file means the defaults, and two variables override the file.
+        let mut settings = match std::fs::read(RESOLV_CONF) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| io::Error::other(format!("cannot read {RESOLV_CONF}: {error}")))?,
+        };
+        for (variable, keyword) in [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")] {
+            if let Ok(value) = std::env::var(variable) {
+                write!(settings, "\n{keyword} {value}")?;
+            }
+        }
+        let hosts = String::from_utf8_lossy(&std::fs::read("/etc/hosts").unwrap_or_default()).into();
+        Ok(Self { hosts, ..Self::parse(&settings) })
     }
 
     fn parse(resolv_conf: &[u8]) -> Self {
         // The system's resolver also skips the lines that it does not understand.
         let (config, _errors) = resolv_conf::Config::parse_with_errors(resolv_conf);
-        let servers = config.get_nameservers_or_local();
+        // The scope of a link-local server may be the name of an interface.
+        let with_port = |server: ScopedIp| match server {
+            ScopedIp::V6(ip, Some(scope)) => (format!("{ip}%{scope}"), DNS_PORT).to_socket_addrs().ok()?.next(),
+            server => Some((IpAddr::from(server), DNS_PORT).into()),
+        };
         Self {
-            addrs: servers.into_iter().map(|ip| (IpAddr::from(ip), DNS_PORT).into()).collect(),
+            addrs: config.get_nameservers_or_local().into_iter().filter_map(with_port).collect(),
             search: config.get_last_search_or_domain().cloned().collect(),
             ndots: config.ndots as usize,
+            timeout: Duration::from_secs(config.timeout.clamp(1, 30).into()),
+            attempts: config.attempts.clamp(1, 5) as usize,
+            uses_only_tcp: config.use_vc,
+            hosts: String::new(),
         }
+    }
+
+    fn is_in_hosts_file(&self, name: &Name) -> bool {
+        let name = name.to_ascii();
+        let mut words = self.hosts.lines().filter_map(|line| line.split('#').next()).flat_map(str::split_whitespace);
+        words.any(|word| word.eq_ignore_ascii_case(name.trim_end_matches('.')))
     }
 
     /// Returns the addresses of the targets of `name` by priority, and the targets that do not resolve. Fails if none does.
@@ -61,11 +89,12 @@ impl NameServers {
         for (position, SRV { target, port, .. }) in targets(&response).into_iter().take(TARGETS_MAX).enumerate() {
             let records = response.additionals.iter().filter(|record| record.name == *target);
             let listed: Vec<_> = records.filter_map(|it| Some(SocketAddr::new(it.data.ip_addr()?, *port))).collect();
-            // The final dot keeps the system's resolver from trying its search domains.
+            // The final dot keeps the system's resolver from trying its search domains, but also from using /etc/hosts.
             let (host, sender) = (format!("{}:{port}", target.to_ascii()), sender.clone());
             hosts.push((host.clone(), Err(io::ErrorKind::TimedOut.into())));
             if listed.is_empty() {
-                let resolve = move || drop(sender.send((position, resolve_host(&host))));
+                let name = if self.is_in_hosts_file(target) { host.replace(".:", ":") } else { host };
+                let resolve = move || drop(sender.send((position, resolve_host(&name))));
                 thread::Builder::new().name("resolver".into()).spawn(resolve)?;
             } else {
                 let _ = sender.send((position, Ok(listed)));
@@ -111,15 +140,28 @@ impl NameServers {
         request.metadata.recursion_desired = true;
         request.add_query(Query::query(name, RecordType::SRV));
         let mut failure = io::Error::other("there is no name server");
-        for _ in 0..ATTEMPTS * self.addrs.len() {
+        for _ in 0..self.attempts * self.addrs.len() {
             let server = self.addrs[0];
-            match exchange(server, &request) {
+            match self.exchange(server, &request) {
                 Ok(response) => return Ok(response),
                 Err(error) => failure = io::Error::new(error.kind(), format!("name server {server}: {error}")),
             }
             self.addrs.rotate_left(1);
         }
         Err(failure)
+    }
+
+    /// Sends `request` over UDP, and again over TCP if the response is truncated.
+    fn exchange(&self, server: SocketAddr, request: &Message) -> io::Result<Message> {
+        let by_udp = (!self.uses_only_tcp).then(|| over_udp(server, request, self.timeout)).transpose()?;
+        let response = match by_udp {
+            Some(response) if !response.metadata.truncation => response,
+            _ => over_tcp(server, request, self.timeout)?,
+        };
+        match response.metadata.response_code {
+            ResponseCode::NoError | ResponseCode::NXDomain => Ok(response),
+            code => Err(io::Error::other(code.to_string())),
+        }
     }
 }
 
@@ -153,23 +195,11 @@ fn targets(response: &Message) -> Vec<&SRV> {
     targets
 }
 
-/// Sends `request` over UDP, and again over TCP if the response is truncated.
-fn exchange(server: SocketAddr, request: &Message) -> io::Result<Message> {
-    let mut response = over_udp(server, request)?;
-    if response.metadata.truncation {
-        response = over_tcp(server, request)?;
-    }
-    match response.metadata.response_code {
-        ResponseCode::NoError | ResponseCode::NXDomain => Ok(response),
-        code => Err(io::Error::other(code.to_string())),
-    }
-}
-
-fn over_udp(server: SocketAddr, request: &Message) -> io::Result<Message> {
+fn over_udp(server: SocketAddr, request: &Message, timeout: Duration) -> io::Result<Message> {
     let socket = UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
     socket.connect(server)?;
     socket.send(&request.to_vec().map_err(io::Error::other)?)?;
-    let deadline = Instant::now() + SERVER_TIMEOUT;
+    let deadline = Instant::now() + timeout;
     let mut buffer = vec![0; u16::MAX.into()];
     while let Some(remaining) = deadline.checked_duration_since(Instant::now()).filter(|it| !it.is_zero()) {
         socket.set_read_timeout(Some(remaining))?;
@@ -186,9 +216,9 @@ fn over_udp(server: SocketAddr, request: &Message) -> io::Result<Message> {
     Err(io::ErrorKind::TimedOut.into())
 }
 
-fn over_tcp(server: SocketAddr, request: &Message) -> io::Result<Message> {
-    let mut stream = TcpStream::connect_timeout(&server, SERVER_TIMEOUT)?;
-    stream.set_read_timeout(Some(SERVER_TIMEOUT))?;
+fn over_tcp(server: SocketAddr, request: &Message, timeout: Duration) -> io::Result<Message> {
+    let mut stream = TcpStream::connect_timeout(&server, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
     let bytes = request.to_vec().map_err(io::Error::other)?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], &bytes].concat())?;

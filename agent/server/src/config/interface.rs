@@ -1,10 +1,11 @@
 //! Selects an address of this machine by its network interface or its subnet, for `bind` and `advertise`.
 
 use super::local_address::MachineAddresses;
+use if_addrs::Interface;
 use ipnet::IpNet;
 use quorate_protocol::address::is_interface_name_byte;
 use quorate_protocol::limits::shown;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// The longest name of an interface on Linux and BSD, in bytes.
 const NAME_BYTES_MAX: usize = 15;
@@ -35,12 +36,15 @@ pub fn is_selected_by_bind(text: &str) -> Result<bool, String> {
 
 /// Like [`is_selected_by_bind`], for `advertise`. There, a name with a port is a host.
 pub fn is_selected_by_advertise(text: &str) -> Result<bool, String> {
-    Ok(is_selected_by_bind(text)? && (text.contains('/') || !text.contains(':')))
+    Ok(is_selected_by_bind(text)? && (text.contains('/') || !text.contains(':') || is_alias(text.trim())))
 }
 
 impl Selector {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
+        if is_alias(text) {
+            return Ok(Self { network: Network::Interface(text.into()), port: None });
+        }
         let with_port = text.rsplit_once(':').and_then(|(network, port)| Some((network, Some(port.parse().ok()?))));
         let (network, port) = with_port.unwrap_or((text, None));
         let unbracketed = network.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(network);
@@ -60,9 +64,10 @@ impl Selector {
 
     /// Returns the current addresses for an agent that listens on `bind`, the best first. Fails if there is none.
     pub(crate) fn addresses(&self, bind: SocketAddr) -> Result<Vec<SocketAddr>, String> {
-        let is_wanted = |interface: &str, ip: IpAddr| match &self.network {
-            Network::Interface(name) => name == interface,
-            Network::Subnet(subnet) => subnet.contains(&ip),
+        let is_wanted = |interface: &Interface| match &self.network {
+            Network::Interface(name) => *name == interface.name,
+            // An idle bridge of containers must not be chosen while the real network is still coming up.
+            Network::Subnet(subnet) => subnet.contains(&interface.ip()) && interface.is_oper_up(),
         };
         let listed = MachineAddresses::matching(bind.is_ipv6(), is_wanted);
         let ips = listed.map_err(|error| format!("the addresses of this machine cannot be listed: {error}"))?.stable;
@@ -74,7 +79,13 @@ impl Selector {
     }
 }
 
-/// Tells an interface from an address or a host name. In the name of an interface, only a VLAN's number follows a dot.
+/// Returns whether `text` is the label of an address of this machine, such as `eth0:1`, which only seems to have a port.
+fn is_alias(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(name, _)| is_interface_name(name))
+        && if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|interface| interface.name == text))
+}
+
+/// Distinguishes an interface from an address or a host name. In the name of an interface, only a VLAN's number follows a dot.
 fn is_interface_name(text: &str) -> bool {
     let has_only_vlans = text.split('.').skip(1).all(|part| part.parse::<u16>().is_ok());
     let is_well_formed =

@@ -21,6 +21,7 @@ fn zone(request: &Message) -> Message {
         "many.test." => (1..=100).map(|port| (0, port, "listed.test.")).collect(),
         "lame.test." => vec![(0, 1, "slow.test."), (1, 1, "host.test.")],
         "stale.test." => vec![(0, 1, "gone.test.")],
+        "files.test." => vec![(0, 4, "in-hosts.test.")],
         "none.test." => vec![(0, 0, ".")],
         _ => Vec::new(),
     };
@@ -60,6 +61,11 @@ fn serve(respond: fn(&Message) -> Message) -> SocketAddr {
             }
         }
     });
+    serve_tcp(tcp, respond);
+    addr
+}
+
+fn serve_tcp(tcp: TcpListener, respond: fn(&Message) -> Message) {
     thread::spawn(move || {
         for mut stream in tcp.incoming().flatten() {
             let mut length = [0; 2];
@@ -71,13 +77,12 @@ fn serve(respond: fn(&Message) -> Message) -> SocketAddr {
             stream.write_all(&response).unwrap();
         }
     });
-    addr
 }
 
-/// Resolves only `host.test.`, and never returns for `slow.test.`.
+/// Resolves only `host.test.` and, like `/etc/hosts`, `in-hosts.test` without its final dot. It never returns for `slow.test.`.
 fn resolve_host(host: &str) -> io::Result<Vec<SocketAddr>> {
     match host.split_once(':').unwrap() {
-        ("host.test.", port) => Ok(vec![SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))]),
+        ("host.test." | "in-hosts.test", port) => Ok(vec![SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))]),
         ("slow.test.", _) => loop {
             thread::park();
         },
@@ -87,7 +92,8 @@ fn resolve_host(host: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Looks `name` up at `addrs`, with the other settings of `resolv_conf`.
 fn look_up(addrs: &[SocketAddr], resolv_conf: &str, name: &str) -> Result<Vec<String>, String> {
-    let servers = NameServers { addrs: addrs.to_vec(), ..NameServers::parse(resolv_conf.as_bytes()) };
+    let hosts = "127.0.0.1 in-hosts.test # gone.test".into();
+    let servers = NameServers { addrs: addrs.to_vec(), hosts, ..NameServers::parse(resolv_conf.as_bytes()) };
     let (found, _) = servers.look_up(name, resolve_host).map_err(|error| error.to_string())?;
     Ok(found.iter().map(ToString::to_string).collect())
 }
@@ -126,7 +132,8 @@ fn truncated_response_is_fetched_over_tcp() {
 fn silent_and_failing_name_servers_are_skipped() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let failing = serve(|request| Message::error_msg(request.metadata.id, OpCode::Query, ResponseCode::ServFail));
-    assert_eq!(look_up(&[silent.local_addr().unwrap(), failing, serve(zone)], "", "_q._udp.test").unwrap(), FOUND);
+    let servers = [silent.local_addr().unwrap(), failing, serve(zone)];
+    assert_eq!(look_up(&servers, "options timeout:1", "_q._udp.test").unwrap(), FOUND);
     assert_eq!(look_up(&[failing], "", "_q._udp.test"), Err(format!("name server {failing}: Server Failure")));
 }
 
@@ -147,4 +154,22 @@ fn unknown_lines_of_resolv_conf_are_skipped() {
     let servers = NameServers::parse(b"# generated\nlookup all\nnameserver 127.0.0.9\noptions new\nsearch a b\n");
     assert_eq!(servers.addrs, ["127.0.0.9:53".parse().unwrap()]);
     assert_eq!(servers.search, ["a", "b"]);
+}
+
+#[test]
+fn target_may_be_listed_only_in_the_hosts_file() {
+    assert_eq!(look_up(&[serve(zone)], "", "files.test").unwrap(), ["127.0.0.1:4"]);
+}
+
+#[test]
+fn link_local_name_server_keeps_its_scope() {
+    assert_eq!(NameServers::parse(b"nameserver fe80::53%1").addrs, ["[fe80::53%1]:53".parse().unwrap()]);
+}
+
+#[test]
+fn use_vc_sends_no_datagram() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = [listener.local_addr().unwrap()];
+    serve_tcp(listener, zone);
+    assert_eq!(look_up(&server, "options use-vc", "_q._udp.test").unwrap(), FOUND);
 }

@@ -5,6 +5,7 @@ use super::local_only;
 use super::tls::TrustCache;
 use crate::config::checks::{Check, HealthCheck};
 use crate::server::lifecycle::children::{self, Child, Exit, Group, Limits, OutputPrefix};
+use quorate_client::resolver;
 use quorate_protocol::duration::{DURATION_MAX, written};
 use quorate_protocol::services::own_port;
 use std::io;
@@ -12,7 +13,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Bytes of a command's stdout and of its stderr that are searched for the failure reason.
@@ -90,7 +92,7 @@ async fn attempt(check: &HealthCheck, agent: &AgentAddresses, trust: &TrustCache
     let attempt = Attempt { request: request.as_ref(), forbidden, timeout: check.timeout.min(DURATION_MAX) };
     match own_port(&check.address) {
         Some(port) => attempt.at_own_port(SocketAddr::new(agent.ip, port)).await,
-        None => attempt.at(&check.address).await.map(|()| Reached::Published),
+        None => attempt.at_resolved(resolver::resolve(&check.address)).await.map(|()| Reached::Published),
     }
 }
 
@@ -165,7 +167,7 @@ impl Attempt<'_> {
     async fn at_any(&self, addresses: &[SocketAddr]) -> Result<(), AttemptError> {
         let mut first = None;
         for address in addresses {
-            match self.at(address).await {
+            match self.at(*address).await {
                 Err(refused @ AttemptError::NotConnected(_)) => drop(first.get_or_insert(refused)),
                 result => return result,
             }
@@ -173,9 +175,14 @@ impl Attempt<'_> {
         Err(first.unwrap_or(AttemptError::ConnectTimeout))
     }
 
-    async fn at(&self, address: impl ToSocketAddrs) -> Result<(), AttemptError> {
+    async fn at(&self, address: SocketAddr) -> Result<(), AttemptError> {
+        self.at_resolved(async { Ok(vec![address]) }).await
+    }
+
+    async fn at_resolved(&self, lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>) -> Result<(), AttemptError> {
         let deadline = Instant::now() + self.timeout;
-        let connected = timeout_at(deadline, connect(address, self.forbidden)).await;
+        // The name is resolved only once, so that it cannot change between the validation and the connection.
+        let connected = timeout_at(deadline, async { connect(&lookup.await?, self.forbidden).await }).await;
         let stream = connected.map_err(|_| AttemptError::ConnectTimeout)?.map_err(AttemptError::NotConnected)?;
         let Some(request) = self.request else { return Ok(()) };
         match http::get(stream, request, deadline).await {
@@ -185,13 +192,11 @@ impl Attempt<'_> {
     }
 }
 
-async fn connect(address: impl ToSocketAddrs, forbidden: Option<&[SocketAddr]>) -> io::Result<TcpStream> {
-    // The name is resolved only once, so that it cannot change between the validation and the connection.
-    let targets: Vec<SocketAddr> = lookup_host(address).await?.collect();
+async fn connect(targets: &[SocketAddr], forbidden: Option<&[SocketAddr]>) -> io::Result<TcpStream> {
     if let Some(listeners) = forbidden {
         targets.iter().try_for_each(|target| local_only::check_target(*target, listeners)).map_err(io::Error::other)?;
     }
-    let stream = TcpStream::connect(&targets[..]).await?;
+    let stream = connect_to_any(targets).await?;
     // If nothing listens on an ephemeral port, the kernel may pick that port as the source, and the socket connects to itself.
     if stream.peer_addr().is_ok_and(|peer| stream.local_addr().is_ok_and(|local| local == peer)) {
         // Avoid TIME_WAIT, which would prevent the service from binding its port.
@@ -199,6 +204,27 @@ async fn connect(address: impl ToSocketAddrs, forbidden: Option<&[SocketAddr]>) 
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     Ok(stream)
+}
+
+/// Connects to the first of `targets` that accepts. A silent one delays the next only briefly, as in RFC 8305.
+async fn connect_to_any(targets: &[SocketAddr]) -> io::Result<TcpStream> {
+    const STAGGER: Duration = Duration::from_millis(150);
+    if let [only] = targets {
+        return TcpStream::connect(only).await;
+    }
+    let (mut targets, mut attempts) = (targets.iter(), JoinSet::new());
+    let mut failure = io::Error::other("the name has no address");
+    loop {
+        attempts.extend(targets.next().copied().map(TcpStream::connect));
+        tokio::select! {
+            Some(ended) = attempts.join_next() => match ended? {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failure = error,
+            },
+            () = tokio::time::sleep(STAGGER), if targets.len() > 0 => {}
+            else => return Err(failure),
+        }
+    }
 }
 
 /// Returns whether the error means that this process or the machine is out of file descriptors, processes or memory.

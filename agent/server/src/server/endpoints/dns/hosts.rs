@@ -83,14 +83,14 @@ impl Hosts {
 }
 
 async fn refresh(host: String, entry: watch::Sender<Entry>, lookups: Arc<Semaphore>) {
-    // No timeout here: a lookup cannot be cancelled, and must hold its permit as long as it holds its thread.
+    // The permit keeps queries from using up the resolver's lookups, which joins and checks need too.
     let _permit = lookups.acquire().await;
-    let result = tokio::net::lookup_host((host.as_str(), 0)).await;
+    let result = quorate_client::resolver::resolve_parts(&host, 0).await;
     entry.send_modify(|entry| {
         let (now, was_failing) = (Instant::now(), entry.is_failing);
         (entry.running, entry.ended, entry.is_failing) = (None, Some(now), result.is_err());
         match result {
-            Ok(found) => entry.resolved = Some((now, found.map(|address| address.ip()).collect())),
+            Ok(found) => entry.resolved = Some((now, found.iter().map(|address| address.ip()).collect())),
             Err(_) if was_failing => {}
             Err(error) => log::warn!("cannot resolve {host:?}, the host of a service, for DNS answers ({error})"),
         }
