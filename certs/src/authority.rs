@@ -130,6 +130,7 @@ impl Authority {
 
     /// Creates a self-signed CA from `name` and `key`. Verifiers look up the issuer by this name.
     fn self_signed(scope: Scope, name: String, key: KeyPair, validity: Validity) -> Result<Self, CertsError> {
+        CertsError::check_clock()?;
         let params = authority_params(scope, &name, validity)?;
         let certificate = params.self_signed(&key).map_err(|e| CertsError::crypto("sign the authority", e))?;
         let issuer = Issuer::new(params, key);
@@ -225,6 +226,7 @@ impl Authority {
 
     /// Like [`issue`](Self::issue), for a principal, which may be a team's member.
     pub fn issue_for(&self, principal: &Principal, validity: Validity) -> Result<Issued, CertsError> {
+        CertsError::check_clock()?;
         let asked = principal.subject().cluster;
         if let Scope::Cluster(ours) = self.scope
             && ours != asked

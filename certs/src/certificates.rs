@@ -24,6 +24,11 @@ pub(crate) fn is_link(certificate: &CertificateDer<'_>) -> bool {
     })
 }
 
+/// Whether `certificate` names a cluster's own authority as its issuer.
+pub(crate) fn has_own_issuer(certificate: &[u8]) -> bool {
+    X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| own_authority_cluster(parsed.issuer()).is_some())
+}
+
 /// Whether `certificate` claims the same cluster's own authority as `earlier`, and is not older.
 pub(crate) fn is_later_of_same_cluster(certificate: &CertificateDer<'_>, earlier: &CertificateDer<'_>) -> bool {
     let origin = |der: &[u8]| {

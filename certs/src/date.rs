@@ -23,6 +23,9 @@ impl Date {
         })
     }
 
+    /// The earliest time that a clock which has been set can show.
+    pub(crate) const EARLIEST: Self = Self(quorate_primitives::EARLIEST_TIME_SECS);
+
     /// Returns the date `seconds` seconds after the Unix epoch.
     pub fn from_unix(seconds: i64) -> Self {
         Self(seconds)

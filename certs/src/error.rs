@@ -110,6 +110,11 @@ pub enum CertsError {
         /// The local time of the check.
         now: Date,
     },
+    /// The clock has not been set, so a certificate that is signed now would have wrong dates.
+    ClockNotSet {
+        /// The local time of the check.
+        now: Date,
+    },
     /// The certificate or its CA is not valid yet.
     NotYetValid {
         /// The certificate file.
@@ -162,6 +167,12 @@ pub enum CertsError {
 }
 
 impl CertsError {
+    /// Fails if the system clock has not been set.
+    pub(crate) fn check_clock() -> Result<(), Self> {
+        let now = Date::now();
+        if now < Date::EARLIEST { Err(Self::ClockNotSet { now }) } else { Ok(()) }
+    }
+
     /// Returns the error description and the suggested remedy. `Display` prints both.
     #[must_use]
     pub fn what_and_next(&self) -> [String; 2] {
@@ -205,6 +216,10 @@ impl CertsError {
             Self::Expired { path, not_after, now } => [
                 format!("{} expired at {not_after} (it is {now} now)", path.display()),
                 "renew it with `quorate certs renew NAME --out PKI`".into(),
+            ],
+            Self::ClockNotSet { now } => [
+                format!("the clock of this machine is not set yet (it shows {now}), so nothing is founded or signed"),
+                "set the clock if no program does that".into(),
             ],
             Self::AuthorityExpired { path, not_after, now } => [
                 format!("{}: the authority expired at {not_after} (it is {now} now)", path.display()),

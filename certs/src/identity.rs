@@ -40,6 +40,8 @@ pub struct Identity {
     fingerprint: [u8; 32],
     chain: Vec<CertificateDer<'static>>,
     anchors: Anchors,
+    /// The certificates of `anchors`.
+    authorities: Vec<CertificateDer<'static>>,
     /// Why other TLS libraries refuse the chain, if they do.
     objection: Option<&'static str>,
     key: PrivateKeyDer<'static>,
@@ -132,11 +134,12 @@ impl Identity {
         if let Some((path, not_before)) = begins.into_iter().find(|(_, begin)| now < *begin) {
             return Err(CertsError::NotYetValid { path: path.clone(), not_before, now });
         }
-        if now > identity.leaf_validity.1 {
-            return Err(CertsError::Expired { path: paths.cert.clone(), not_after: identity.leaf_validity.1, now });
-        }
+        // A renewal of the certificate would not help, so the authority is named first.
         if now > authority_ends {
             return Err(CertsError::AuthorityExpired { path: paths.ca.clone(), not_after: authority_ends, now });
+        }
+        if now > identity.leaf_validity.1 {
+            return Err(CertsError::Expired { path: paths.cert.clone(), not_after: identity.leaf_validity.1, now });
         }
         identity.verify_chain(now).map_err(|why| match why {
             Refusal::OtherAuthority => CertsError::OtherAuthority {
@@ -186,8 +189,8 @@ impl Identity {
         let leaf_validity = dates(&parsed);
         let issuer_validity = anchors.chain_validity(leaf, &chain[1..], now);
         let fingerprint = fingerprint(leaf);
-        let objection =
-            objection(&chain, &certificates(&paths.ca, ca)?, principal.is_agent()).filter(|_| !is_renewable);
+        let authorities = certificates(&paths.ca, ca)?;
+        let objection = objection(&chain, &authorities, principal.is_agent()).filter(|_| !is_renewable);
         Ok(Self {
             principal,
             key_hash,
@@ -197,6 +200,7 @@ impl Identity {
             fingerprint,
             chain,
             anchors,
+            authorities,
             objection,
             key,
         })
@@ -298,6 +302,12 @@ impl Identity {
     /// Returns the CAs that this identity trusts.
     pub fn roots(&self) -> Arc<RootCertStore> {
         self.anchors.store()
+    }
+
+    /// Returns the files of this identity, unless its key is of a type that Quorate does not generate.
+    pub(crate) fn to_issued(&self) -> Option<Issued> {
+        let key_pem = rcgen::KeyPair::try_from(&self.key).ok()?.serialize_pem();
+        Some(Issued { cert_pem: crate::pem::write(&self.chain), key_pem, ca_pem: crate::pem::write(&self.authorities) })
     }
 
     pub(crate) fn anchors(&self) -> &Anchors {

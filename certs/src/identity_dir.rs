@@ -83,17 +83,29 @@ impl IdentityDir {
     /// changes. The files keep their owner and mode.
     pub fn install(&self, issued: &Issued) -> Result<Identity, CertsError> {
         let identity = Identity::from_issued(issued)?;
-        for (path, privacy, text) in self.replacement_steps(issued) {
-            if fs::read(&path).ok().as_deref() != Some(text.as_bytes()) {
-                files::write(&path, &path, privacy, text.as_bytes())?;
-            }
-        }
+        self.write(issued)?;
         let pending = self.dir.join(PENDING_KEY);
         if PrivateKey::load(&pending).is_ok_and(|key| key.hash() == identity.key_hash()) {
             // `pending_key` recognizes a file that is left behind.
             let _ = fs::remove_file(pending);
         }
         Ok(identity)
+    }
+
+    /// Writes the files of `identity` again, after they were deleted or damaged. It need not be valid at this time.
+    #[doc(hidden)]
+    pub fn restore(&self, identity: &Identity) -> Result<(), CertsError> {
+        let unsupported = || malformed(&Paths::of(&self.dir).key, "its type of key cannot be written");
+        self.write(&identity.to_issued().ok_or_else(unsupported)?)
+    }
+
+    fn write(&self, issued: &Issued) -> Result<(), CertsError> {
+        for (path, privacy, text) in self.replacement_steps(issued) {
+            if fs::read(&path).ok().as_deref() != Some(text.as_bytes()) {
+                files::write(&path, &path, privacy, text.as_bytes())?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes the provisional authority from `ca.pem`, where an interrupted [`install`](Self::install) may have left it

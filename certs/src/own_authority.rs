@@ -43,6 +43,7 @@ impl OwnAuthority {
     }
 
     fn generate(cluster: ClusterId, validity: Validity) -> Result<Self, CertsError> {
+        CertsError::check_clock()?;
         let key = PrivateKey::generate()?;
         let certificate = params(cluster, validity)?.self_signed(&key.pair()?);
         let certificate = certificate.map_err(|e| CertsError::crypto("sign the authority", e))?;
@@ -109,16 +110,16 @@ impl OwnAuthority {
     }
 
     fn sign_params(&self, params: &CertificateParams, key: &PublicKey) -> Result<Vec<u8>, CertsError> {
+        CertsError::check_clock()?;
         let signed = params.signed_by(&key.to_rcgen()?, &self.issuer);
         Ok(signed.map_err(|e| CertsError::crypto("sign a certificate", e))?.der().to_vec())
     }
 }
 
-/// Returns the validity of an authority that is created now. It begins a day ago, because a clock that was set to local
-/// time can be 14 hours ahead, but not before 1970, because webpki rejects earlier dates.
+/// Returns the validity of an authority that is created now. Its start does not depend on the clock, which may be ahead:
+/// the cluster can replace any other certificate once the clock is corrected.
 fn validity() -> Validity {
-    let now = Date::now();
-    Validity { not_before: now.plus_days(-1).max(Date::from_unix(0)), not_after: now.plus_days(VALIDITY_CA_DAYS) }
+    Validity { not_before: Date::EARLIEST.plus_days(-1), not_after: Date::now().plus_days(VALIDITY_CA_DAYS) }
 }
 
 /// Returns the validity of the generation after `predecessor`. It includes the predecessor's, so that a rotation by a

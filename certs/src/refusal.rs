@@ -6,7 +6,7 @@ use std::fmt;
 use rustls::{AlertDescription, CertificateError};
 use rustls_pki_types::CertificateDer;
 
-use crate::certificates::has_provisional_dates;
+use crate::certificates::has_own_issuer;
 use crate::{ClusterId, Date, Fault, SubjectError};
 
 /// The reason why a certificate was rejected. The message is worded to follow the prefix `refused: ` in the log of
@@ -108,10 +108,10 @@ impl Refusal {
         }
     }
 
-    /// Corrects the reason for refusing `leaf`, if it is a provisional certificate. Its issuer has the same name as the
-    /// cluster's later authorities, so webpki complains about their other type of key.
+    /// Corrects the reason for refusing `leaf`, if one side has a provisional certificate. Its issuer has the same name as
+    /// the cluster's later authorities, so webpki complains about their other type of key.
     pub(crate) fn unless_provisional(self, leaf: &CertificateDer<'_>) -> Self {
-        if self == Self::Unfit(Fault::Algorithm) && has_provisional_dates(leaf) { Self::OtherAuthority } else { self }
+        if self == Self::Unfit(Fault::Algorithm) && has_own_issuer(leaf) { Self::OtherAuthority } else { self }
     }
 
     /// Converts a local rustls error.

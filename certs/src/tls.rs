@@ -11,7 +11,7 @@ use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVer
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::certificates::{has_provisional_dates, is_later_of_same_cluster};
+use crate::certificates::{has_own_issuer, is_later_of_same_cluster};
 use crate::dialling::dialling_config;
 use crate::joining::{self, Acceptor};
 use crate::trust::{Expected, Trust};
@@ -206,7 +206,7 @@ fn record_verification_error(verdict: &Verdict, error: rustls::Error, presented:
         // The standard alert for a name mismatch is just "bad certificate". Send one that gives the peer the real
         // reason.
         Refusal::WrongRole | Refusal::OtherCluster { .. } | Refusal::Nameless(_) => refusal.to_verification().into(),
-        Refusal::OtherAuthority if has_provisional_dates(presented) => refusal.to_verification().into(),
+        Refusal::OtherAuthority if has_own_issuer(presented) => refusal.to_verification().into(),
         _ => error,
     }
 }

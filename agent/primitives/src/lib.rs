@@ -18,3 +18,7 @@ pub use backoff::Backoff;
 pub use node_id::NodeId;
 pub use split_mix::SplitMix64;
 pub use token_bucket::TokenBucket;
+
+/// The start of the year 2025, in seconds since the Unix epoch. A clock that shows an earlier time has not been set, so
+/// nothing is founded or signed by it.
+pub const EARLIEST_TIME_SECS: i64 = 1_735_689_600;
