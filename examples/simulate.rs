@@ -15,8 +15,8 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 const USAGE: &str = "\
-usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction|outages] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
-       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction|outages] [--minutes M] [--jobs J] [--require N [--until-required]] [--check-determinism]
+usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction|outages|booting] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
+       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction|outages|booting] [--minutes M] [--jobs J] [--require N [--until-required]] [--check-determinism]
 
   --seed N              run one simulation, generated from this seed
   --plan FILE           run one simulation from a saved plan
@@ -30,6 +30,7 @@ usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|ac
                         rest (shards that rest between single faults),
                         compaction (faults at each step of a round),
                         outages (repeated short outages, and restored logs),
+                        booting (fleets that boot with late networks, wrong clocks and wrong token files),
                         or large (agents that are connected only to their neighbours)
   --minutes M           start no more runs after M minutes of wall-clock time
   --jobs J              run J simulations in parallel (default: the number of cores)

@@ -571,6 +571,26 @@ mutants! {
     ProvisionalAuthorityKept,
     /// An agent with a cluster token treats a refusal at a join address like silence.
     RefusalIsSilence,
+    /// An agent founds a cluster although its clock has not been set.
+    FoundsWithUnsetClock,
+    /// A founder keeps its provisional certificate after its token was corrected.
+    FounderKeepsOldToken,
+    /// A new cluster accepts the tokens that its first leader had when it started.
+    FoundingTokensStale,
+    /// A stranger at a join address blocks the founding even after it has gone.
+    StrangerNeverForgotten,
+    /// A founder takes a machine that waits to join for a silent member of a cluster.
+    WaitingAgentIsSilent,
+    /// `--bootstrap` creates a log although a join address has not answered.
+    BootstrapIgnoresSilence,
+    /// A log from `--bootstrap` serves although its only voter's name votes in another.
+    SecondLogServes,
+    /// An agent outside the Raft group does not resolve its join addresses while it remembers a leader.
+    LastLeaderDialledForEver,
+    /// A vanished light agent keeps its name against a machine that has run beside it.
+    LightAgentKeepsName,
+    /// A link counts as working however many packets it loses.
+    PacketLossIgnored,
     /// A rotation voids the cluster tokens.
     RotationVoidsClusterTokens,
     /// The leader chooses light agents as learners and as holders of shards.

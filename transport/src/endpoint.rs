@@ -334,6 +334,13 @@ impl Endpoint {
         self.inner.table().link(node, Class::Peer).map(|link| link.conn.stats().path.min_rtt)
     }
 
+    /// Returns the statistics of the connections on which frames and bulk frames are sent to `node`.
+    #[doc(hidden)]
+    pub fn link_stats(&self, node: NodeId) -> [Option<crate::LinkStats>; 2] {
+        let table = self.inner.table();
+        [Class::Peer, Class::Bulk].map(|class| table.link(node, class).map(|link| crate::LinkStats::of(link)))
+    }
+
     /// Returns the peer `node` as it is known from the connection on which frames are sent to it.
     #[doc(hidden)]
     pub fn peer(&self, node: NodeId) -> Option<PeerInfo> {

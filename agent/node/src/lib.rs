@@ -8,6 +8,7 @@
 pub mod bootstrap;
 pub mod checkpoint;
 pub mod compaction;
+pub mod entry;
 #[cfg(test)]
 mod id_for_tests;
 pub mod machine;

@@ -90,6 +90,9 @@ pub struct AgentDiagnostics {
     pub level: LevelDiagnostics,
     /// The relevant autopilot settings.
     pub autopilot: AutopilotDiagnostics,
+    /// Whether the agent is light.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_light: bool,
 }
 
 /// The feature levels (cluster-wide format versions) that an agent supports and that its log uses.

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The timeout for one attempt to renew a client's certificate.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay after which the next agent is asked while earlier requests are still pending.
+/// The longest delay after which the next agent is asked while earlier requests are still pending.
 const STAGGER: Duration = Duration::from_millis(500);
 /// The maximum number of addresses that are tried in one pass.
 const ADDRESSES_MAX: usize = 64;
@@ -34,6 +34,8 @@ const REJECTION_GRACE: Duration = Duration::from_secs(3);
 #[error("{}", self.what_and_next().join("; "))]
 #[doc(hidden)]
 pub enum EnrolError {
+    /// The name of an agent did not resolve.
+    Unresolved(String),
     /// No agent responded.
     Unreachable(String),
     /// The connection failed after the request may have been sent.
@@ -53,6 +55,7 @@ impl EnrolError {
     pub fn what_and_next(&self) -> [String; 2] {
         let new_token = "create a new token with `quorate token create`";
         let (what, next) = match self {
+            Self::Unresolved(why) => (why.clone(), "check the name, and the name servers of this machine"),
             Self::Unreachable(why) | Self::Unanswered(why) => (
                 format!("no agent answers ({why})"),
                 "check the address, that the agent runs, and that firewalls allow UDP",
@@ -96,7 +99,7 @@ impl EnrolError {
     /// Returns whether the same request may succeed later.
     pub fn is_temporary(&self) -> bool {
         match self {
-            Self::Unreachable(_) | Self::Unanswered(_) | Self::Unusable(_) => true,
+            Self::Unresolved(_) | Self::Unreachable(_) | Self::Unanswered(_) | Self::Unusable(_) => true,
             Self::Handshake { why, .. } => !matches!(
                 why,
                 Refusal::OtherAuthority | Refusal::OtherCluster { .. } | Refusal::UnknownKey | Refusal::Revoked
@@ -114,7 +117,7 @@ impl EnrolError {
             Self::Failed(failure) => failure.code == Code::Conflict || !self.is_temporary(),
             Self::Handshake { why, is_ours, .. } => !is_ours && *why == Refusal::Revoked,
             Self::Unusable(_) | Self::Files(_) => true,
-            Self::Unreachable(_) | Self::Unanswered(_) => false,
+            Self::Unresolved(_) | Self::Unreachable(_) | Self::Unanswered(_) => false,
         }
     }
 
@@ -124,7 +127,9 @@ impl EnrolError {
             Self::Unanswered(_) => WriteEffect::Unknown,
             Self::Failed(failure) => failure.effect.into(),
             Self::Unusable(_) => WriteEffect::Applied,
-            Self::Unreachable(_) | Self::Handshake { .. } | Self::Files(_) => WriteEffect::NotApplied,
+            Self::Unresolved(_) | Self::Unreachable(_) | Self::Handshake { .. } | Self::Files(_) => {
+                WriteEffect::NotApplied
+            }
         }
     }
 
@@ -133,7 +138,7 @@ impl EnrolError {
     fn rank(&self) -> u8 {
         match self {
             Self::Unanswered(_) | Self::Failed(Failure { effect: Effect::Unknown, .. }) => 4,
-            Self::Unreachable(_) => 0,
+            Self::Unresolved(_) | Self::Unreachable(_) => 0,
             Self::Handshake { is_ours: true, .. } => 1,
             Self::Handshake { .. } => 2,
             Self::Failed(_) | Self::Unusable(_) | Self::Files(_) => 3,
@@ -194,7 +199,9 @@ impl Enrolment<'_> {
             let error = match self.attempt(started + timeout).await {
                 Ok(identity) => return Ok(identity),
                 // The deadline may have cut this pass short.
-                Err(error @ EnrolError::Unreachable(_)) => earlier.take().unwrap_or(error),
+                Err(error @ (EnrolError::Unresolved(_) | EnrolError::Unreachable(_))) => {
+                    earlier.take().unwrap_or(error)
+                }
                 Err(error) if error.is_temporary() => {
                     earlier.take().filter(|earlier: &EnrolError| earlier.effect() > error.effect()).unwrap_or(error)
                 }
@@ -207,7 +214,8 @@ impl Enrolment<'_> {
             // An agent serves only a few requests of one token at once, and each refusal costs it a handshake.
             let may_be_busy = matches!(
                 error,
-                EnrolError::Unreachable(_)
+                EnrolError::Unresolved(_)
+                    | EnrolError::Unreachable(_)
                     | EnrolError::Unanswered(_)
                     | EnrolError::Failed(Failure { code: Code::Busy, .. })
             );
@@ -249,7 +257,7 @@ impl Enrolment<'_> {
 
     async fn first_response(&self, request: Bytes, deadline: Instant) -> Result<Enrolled, EnrolError> {
         let (mut addrs, mut requests) = (self.addrs.iter().take(ADDRESSES_MAX), JoinSet::new());
-        let mut best: Option<EnrolError> = None;
+        let (mut best, stagger) = (None::<EnrolError>, stagger(addrs.len(), deadline));
         loop {
             if let Some(addr) = addrs.next().filter(|_| Instant::now() < deadline) {
                 requests.spawn(ask_host(addr.clone(), self.joiner.clone(), request.clone(), deadline));
@@ -261,7 +269,7 @@ impl Enrolment<'_> {
                     Some(Err(error)) => EnrolError::Unreachable(error.to_string()),
                     None => return Err(best.unwrap_or_else(|| EnrolError::Unreachable("none is known".into()))),
                 },
-                () = sleep(STAGGER) => continue,
+                () = sleep(stagger) => continue,
             };
             if error.is_decisive() {
                 return Err(error);
@@ -296,7 +304,6 @@ pub fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> std::io::Res
     let run = || {
         let runtime = quorate_transport::runtime()?;
         let output = runtime.block_on(future);
-        // Don't wait for a DNS lookup that is blocked on an unresponsive name server.
         runtime.shutdown_background();
         Ok(output)
     };
@@ -312,20 +319,26 @@ fn backoff(failures: u32, random: u32) -> Duration {
     bound / 4 + (bound - bound / 4) * random / u32::MAX
 }
 
+/// Returns the delay between the requests to `count` addresses, with which the last begins halfway to `deadline`.
+fn stagger(count: usize, deadline: Instant) -> Duration {
+    let share = deadline.saturating_duration_since(Instant::now()).div_f64(2.0 * count.max(1) as f64);
+    share.clamp(Duration::from_millis(10), STAGGER)
+}
+
 fn more_informative(known: Option<EnrolError>, new: EnrolError) -> EnrolError {
     known.filter(|known| known.rank() >= new.rank()).unwrap_or(new)
 }
 
 /// Sends the request to the addresses of `host`. Each starts after a delay, unless an earlier one has succeeded.
 async fn ask_host(host: String, joiner: Joiner, request: Bytes, deadline: Instant) -> Result<Enrolled, EnrolError> {
-    let unresolved = |why: String| EnrolError::Unreachable(format!("{} does not resolve: {why}", shown(&host)));
+    let unresolved = |why: String| EnrolError::Unresolved(format!("{} does not resolve: {why}", shown(&host)));
     let found = timeout_at(deadline, resolver::resolve(&host)).await;
     let found = found.map_err(|_| unresolved("timed out".into()))?.map_err(|error| unresolved(error.to_string()))?;
-    let mut requests = JoinSet::new();
+    let (mut requests, stagger) = (JoinSet::new(), stagger(found.len().min(ADDRESSES_MAX), deadline));
     for (position, addr) in (0..).zip(found.into_iter().take(ADDRESSES_MAX)) {
         let (joiner, request) = (joiner.clone(), request.clone());
         requests.spawn(async move {
-            tokio::time::sleep_until(deadline.min(Instant::now() + STAGGER * position)).await;
+            tokio::time::sleep_until(deadline.min(Instant::now() + stagger * position)).await;
             let timeout = deadline.saturating_duration_since(Instant::now());
             let frame = join::request(addr, &joiner, request, timeout).await;
             let frame = frame.map_err(|error| EnrolError::of_dial(&addr.to_string(), error))?;

@@ -2,7 +2,8 @@
 //!
 //! A voter without a connection to the leader receives no entries and can forward no requests, although it may reach
 //! a majority. The leader therefore hands over to a voter that reaches all that it does, and more. Each such transfer
-//! reduces the set of voters that are cut off, so they cannot form a cycle.
+//! reduces the set of voters that are cut off, so they cannot form a cycle. A link on which either end loses many packets
+//! counts as broken.
 
 use super::context::ReplicaSignal;
 use crate::node::context::Transfer;
@@ -63,7 +64,7 @@ impl LinkWatch {
         if self.preferred.observe(now.mono, preferred_down_for.is_some()) || preferred_down_for >= Some(BROKEN_AFTER) {
             self.preferred_broken_at = Some(now.mono);
         }
-        let cut_off = cut_off_voters(&group);
+        let cut_off = cut_off_voters(&group, replica);
         let mut successors = better_connected(&group, replica, &cut_off);
         self.is_outmatched = !successors.is_empty();
         if self.is_outmatched {
@@ -98,12 +99,16 @@ impl LinkWatch {
     }
 }
 
-/// On the leader, returns the voters that run according to gossip, but are not connected.
-fn cut_off_voters(group: &Group<'_>) -> BTreeSet<NodeId> {
+/// On the leader, returns the voters that run according to gossip, but are not connected or have a lossy link.
+fn cut_off_voters(group: &Group<'_>, replica: &Replica) -> BTreeSet<NodeId> {
     let host = group.host;
     let voters = group.raft.configuration().voters.iter().copied();
-    let is_cut_off = |voter: &NodeId| *voter != host.me && !host.peers.is_up(*voter) && is_running(host, *voter);
-    voters.filter(|voter| group.is_ready_leader() && is_cut_off(voter)).collect()
+    let is_lossy = |voter| {
+        host.peers.heavy_loss(voter).is_some() || replica.tolerance().unreachable.follower_reports(voter, host.me)
+    };
+    let is_cut_off =
+        |voter| voter != host.me && (!host.peers.is_up(voter) || is_lossy(voter)) && is_running(host, voter);
+    voters.filter(|voter| group.is_ready_leader() && is_cut_off(*voter)).collect()
 }
 
 fn is_running(host: &Host, voter: NodeId) -> bool {
@@ -115,10 +120,14 @@ fn better_connected(group: &Group<'_>, replica: &Replica, cut_off: &BTreeSet<Nod
     if cut_off.is_empty() {
         return BTreeSet::new();
     }
+    let (host, reports) = (group.host, &replica.tolerance().unreachable);
     let is_better = |voter: &NodeId| {
-        let reported = replica.tolerance().unreachable.reported_by(*voter);
-        let missing: BTreeSet<NodeId> = reported.filter(|other| is_running(group.host, *other)).collect();
-        missing.len() < cut_off.len() && missing.is_subset(cut_off)
+        let mut missing: BTreeSet<NodeId> =
+            reports.reported_by(*voter).filter(|other| is_running(host, *other)).collect();
+        // Only the sender of packets sees their loss. Those that are cut off but connected have lossy links.
+        missing.extend(cut_off.iter().filter(|it| host.peers.is_up(**it) && reports.follower_reports(**it, *voter)));
+        missing.extend(cut_off.contains(voter).then_some(host.me));
+        missing.len() < cut_off.len() && missing.iter().all(|other| *other == host.me || cut_off.contains(other))
     };
     let voters = group.raft.configuration().voters.iter().copied();
     voters.filter(|voter| group.host.peers.is_up(*voter)).filter(is_better).collect()

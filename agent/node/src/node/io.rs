@@ -113,6 +113,9 @@ pub enum Input {
         /// The id of the node at that address.
         node: NodeId,
     },
+    /// The machine at a join address waits for its first certificate, so it belongs to no cluster.
+    #[allow(missing_docs)]
+    SeedWaiting { seed: String },
     /// A connection to a join address failed.
     SeedFailed {
         /// The join address as configured.
@@ -163,6 +166,10 @@ pub enum Input {
     /// The shortest round trip that the transport has measured on its connection to `node`.
     #[doc(hidden)]
     RoundTrip { node: NodeId, min: std::time::Duration },
+    /// The packets that were sent to a peer in about the last second, and those that were found lost in it. A second in
+    /// which this agent's own load may have caused the loss is not reported.
+    #[allow(missing_docs)]
+    Packets { node: NodeId, sent: u64, lost: u64 },
     /// The time that a round trip loses because this agent waits for the CPU. Zero ends the overload.
     #[doc(hidden)]
     Overload { delay: std::time::Duration },

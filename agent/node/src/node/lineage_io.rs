@@ -17,6 +17,8 @@ pub struct StoredLineage {
     pub known: KnownStarts,
     /// Whether this agent has run beside another holder of its name.
     pub is_namesake: bool,
+    /// The id of a log that this agent has created beside its cluster's.
+    pub second_log: Option<[u8; 16]>,
 }
 
 /// What an agent asks a caller in the handshake.
@@ -48,6 +50,7 @@ pub enum LineageOutput {
     SaveStarts(Arc<Starts>),
     SaveKnown(Arc<KnownStarts>),
     SaveNamesake,
+    SaveSecondLog([u8; 16]),
     /// Closes the connections to one process, which then needs a new handshake.
     Disconnect {
         node: NodeId,

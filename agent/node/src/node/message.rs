@@ -342,6 +342,9 @@ pub struct View {
     /// The log's feature level. Omitted below 14, because agents of 0.1.5 cannot decode it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<u32>,
+    /// Whether the recipient belongs to another log, although its name votes in this one. It is sent only with `level`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub name_votes: bool,
 }
 
 /// Encodes an optional id as an integer, with zero for `None`.

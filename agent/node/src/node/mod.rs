@@ -10,6 +10,7 @@
 //! | `replica` | one log: Raft, entries, state machines, appends, commands, reads, leadership |
 //! | `group` | rules about the Raft group: which members are healthy, may vote or lead, or can be spared |
 //! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
+//! | `second_log` | refusing clients if `--bootstrap` has created a second log |
 //! | `broken_links` | moving a leader that cannot reach a running voter |
 //! | `lineage`, `namesakes` | recognizing copies of data directories, and two machines with one name |
 //! | `light` | which agents are light, and so store nothing |
@@ -58,6 +59,7 @@ mod references;
 mod replica;
 mod report;
 mod route;
+mod second_log;
 mod shard_io;
 mod shard_message;
 mod shards;
@@ -114,6 +116,7 @@ use lineage::Lineage;
 use links::Links;
 use operations::{Operations, OwnTags};
 use placement::Planner;
+use quorate_protocol::api::log_id;
 use quorate_raft::{Mono, Now};
 use replica::Replica;
 use report::{Publisher, ReportSources};
@@ -175,13 +178,20 @@ impl Node {
         now: Now,
     ) -> Result<Self, quorate_membership::Error> {
         let (own_tags, tags, tags_check) = OwnTags::begin(&options.tags, boot.tags.clone());
-        let mut host = Host::new(Options { tags, ..options }, &boot, now)?;
+        // `--init` does not search, and its log has an authority of its own.
+        let fresh_log_id = match options.formation.look_for.is_zero() {
+            true => options.fresh_log_id,
+            false => log_id::bootstrapped(options.fresh_log_id, boot.meta.node.get()),
+        };
+        let mut host = Host::new(Options { tags, fresh_log_id, ..options }, &boot, now)?;
         let shards = Shards::new(&mut host, shards);
         let formation = formation::Formation::restore(&host, &boot, now.mono);
         let broadcast = Broadcaster::new(host.options.seed, std::mem::take(&mut boot.facts), now.mono);
         let boots = boots::Boots::on_disk(lineage.known, &boot);
         let mut replica = Replica::restore(&host, boot, measured, None, now);
         replica.cx.boots = boots;
+        replica.cx.is_second_log = lineage.second_log.is_some() && lineage.second_log == replica.cx.log_id;
+        host.lifecycle.has_second_log = replica.cx.is_second_log;
         if let Err(why) = tags_check {
             replica.cx.note(Level::Warn, format!("the tags that were set with `quorate tags` are ignored: {why}"));
         }
@@ -241,7 +251,8 @@ impl Node {
                 host.gossip(now, quorate_membership::Input::ExchangeReply { from: node.get(), bytes });
             }
             Input::SeedAnswered { seed, node } => self.formation.seed_answered(&seed, node),
-            Input::SeedFailed { seed, why, refusal } => self.formation.seed_failed(cx, now, &seed, &why, refusal),
+            Input::SeedWaiting { seed } => self.formation.seed_waits(&seed),
+            Input::SeedFailed { seed, why, refusal } => self.formation.seed_failed(host, cx, now, &seed, &why, refusal),
             Input::Resolved { name, found, missing } => self.formation.resolved(host, cx, now, &name, found, missing),
             Input::BootstrapVoteSaved { change } => self.formation.on_bootstrap_vote_saved(now, change),
             Input::Lineage(input) => self.lineage.handle_input(host, cx, now, input),
@@ -257,6 +268,7 @@ impl Node {
             Input::QueryAnswered { id, response } => self.broadcast.respond_to_query(host, cx, id, response),
             Input::LocalAddress(ip) => host.local_address = Some(ip),
             Input::RoundTrip { node, min } => host.peers.set_round_trip(node, min),
+            Input::Packets { node, sent, lost } => self.count_packets(now, node, (sent, lost)),
             Input::Overload { delay } => {
                 host.own_delay = delay;
                 self.replica.follow_overload(host);
@@ -362,10 +374,7 @@ impl Node {
         self.replica.tick_log(&self.host, now);
         self.autopilot.tick(&mut self.host, &mut self.replica.cx, now);
         self.replica.tick_leadership(&self.host, now);
-        // A voter that is cut off from the main log's leader would not learn of changes to the topics.
-        if !self.host.shards.content().topics.is_empty() {
-            self.link_watch.tick(&self.host, &mut self.replica, now);
-        }
+        self.link_watch.tick(&self.host, &mut self.replica, now);
         self.process_pending(now);
         self.shards.tick(&mut self.host, &mut self.replica, now);
         let is_ending = self.host.lifecycle.is_stopping || self.host.lifecycle.is_drained;
@@ -473,6 +482,7 @@ fn is_routine(cx: &context::Context, input: &Input) -> bool {
             | Input::Storage(LogRef::Main, StorageInput::Space { .. })
             | Input::LocalAddress(_)
             | Input::RoundTrip { .. }
+            | Input::Packets { .. }
             | Input::Overload { .. }
             | Input::Address(AddressInput::Resolved(_))
     )

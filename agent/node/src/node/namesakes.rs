@@ -41,10 +41,14 @@ pub(crate) fn on_refusal(cx: &mut Context, now: Mono, node: NodeId, name: &str, 
 }
 
 /// Returns whether the registered node `holder` keeps its name against namesakes, however long it has been silent. Outside
-/// the Raft group, it does so until it is dropped from the list of members.
+/// the Raft group, it does so until it is dropped from the list of members. A light agent stores nothing that its name
+/// would protect.
 pub(crate) fn keeps_name(host: &Host, cx: &Context, now: Now, holder: NodeId) -> bool {
     // The registry of a former member misses later removals.
     if !cx.in_raft(host) || mutant!(NamesakeTakesName) {
+        return false;
+    }
+    if cx.state.registry.is_light(holder) && !mutant!(LightAgentKeepsName) {
         return false;
     }
     if cx.is_in_configuration(holder) || host.members.state_of(holder).is_some() {

@@ -125,6 +125,15 @@ impl Node {
         self.operations.peer_lost(&mut self.replica.cx, node);
     }
 
+    /// Counts the packets to `node`, and lets all logs react if the link has become lossy or has recovered.
+    pub(super) fn count_packets(&mut self, now: Now, node: NodeId, packets: (u64, u64)) {
+        if self.host.peers.count_packets(node, packets) {
+            self.quiet_ticks = 0;
+            self.replica.cx.request_tick(now);
+            self.shards.link_changed(&self.host, now, node);
+        }
+    }
+
     pub(super) fn peer_message(&mut self, now: Now, node: NodeId, message: PeerMessage) {
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match message {
@@ -138,7 +147,10 @@ impl Node {
                     host.liveness.record_report(peer, report);
                 }
             }
-            PeerMessage::View(view) => self.links.view_received(host, cx, now, node, view),
+            PeerMessage::View(view) => {
+                self.links.view_received(host, cx, now, node, view);
+                host.lifecycle.has_second_log = cx.is_second_log;
+            }
             PeerMessage::Joined { log_id } => self.links.peer_joined(host, cx, now, node, log_id),
             PeerMessage::Missed { seed, nodes } => {
                 super::autopilot::on_unreachable_report(host, cx, node, seed, &nodes)
@@ -201,6 +213,7 @@ impl Node {
                 self.host.is_provisional = boot.founding.is_some();
                 self.access.start_signing(*boot);
             }
+            SigningInput::ClusterTokens(tokens) => self.access.set_cluster_tokens(tokens),
             SigningInput::Saved(result) => {
                 self.access.signing_keys_saved(&self.host, &mut self.replica.cx, now, result)
             }
@@ -236,6 +249,13 @@ impl Node {
     /// Serves a request that concerns the whole agent or cluster.
     fn agent_request(&mut self, now: Now, (id, deadline): (u64, Mono), ask: RequestKind) {
         let operator = Requester::Operator(id);
+        // Unlike a drained agent, one with a second log would give operators wrong answers.
+        if self.host.lifecycle.has_second_log
+            && matches!(ask, RequestKind::Topics { .. } | RequestKind::Access { .. })
+            && let Some(failure) = self.replica.cx.refusal_for_clients(&self.host)
+        {
+            return self.replica.cx.reply(id, Err(failure));
+        }
         match ask {
             RequestKind::Members => {
                 let members = report::members(self.parts(now));

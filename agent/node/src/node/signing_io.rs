@@ -108,6 +108,8 @@ pub struct InitialAuthority {
 pub enum SigningInput {
     /// Must be the node's first input. Without it, the node neither stores keys nor signs.
     Start(Box<SigningBoot>),
+    /// The tokens that the agent's file has now. They replace those of [`Founding`].
+    ClusterTokens(Vec<NewClusterToken>),
     /// The result of an `Output::SaveSigningKeys`.
     Saved(Result<(), String>),
     /// The key of the certificate that a peer has proved. It precedes `Input::PeerUp`, and is repeated when it may have

@@ -102,7 +102,7 @@ impl World {
             return;
         }
         let proof = match (identity.certified, identity.token) {
-            (None, None) if self.plan.knobs.has_cluster_token => super::fake_signer::CLUSTER_TOKEN,
+            (None, None) if self.plan.knobs.has_cluster_token => machine.own_token(),
             (None, None) => {
                 let (token, operation) = self.create_token(Owner::new("", OwnerRole::Agent), generation);
                 let identity = &mut self.machines[agent].identity;
@@ -141,11 +141,17 @@ impl World {
     }
 
     fn send_enrolment(&mut self, enrolment: Enrolment, joining: Option<usize>) -> Option<usize> {
+        // A cluster token is presented only to an agent that has proved it.
+        let provers =
+            joining.filter(|_| self.plan.knobs.has_cluster_token).map(|it| self.members_at_join_addresses(it));
         let joining = joining.map(|agent| &self.machines[agent]);
         let agent_name = joining.map(|it| it.name.clone());
         let agent =
             joining.map(|it| JoiningAgent { node: it.node, is_namesake: it.lineage.stored.is_namesake, addr: it.addr });
-        let machine = self.any_running_agent()?;
+        let machine = match provers {
+            Some(provers) => self.streams.access.pick(&provers)?,
+            None => self.any_running_agent()?,
+        };
         self.checker.on_enrolment_sent(enrolment);
         let call = EnrolCall { proof: enrolment.proof, csr: enrolment.key.0.into(), agent_name };
         let input = |id, deadline| Input::Signing(SigningInput::Enrol { id, deadline, call, agent });

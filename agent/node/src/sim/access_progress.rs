@@ -4,6 +4,7 @@ use super::access_files;
 use super::invariant::Invariant;
 use super::plan::{MS, SECOND};
 use super::world::World;
+use crate::machine::access::{AccessTable, Delta};
 use crate::node::AccessFile;
 
 /// The time for a rotation that is due, and for all agents to renew after it.
@@ -29,11 +30,15 @@ impl World {
         if head.is_rotation_due || !head.departed.is_empty() || !self.access_clients.sent.is_empty() {
             return Err(format!("a rotation, the keys of a departed agent or a request are pending: {head:?}"));
         }
+        let empty = AccessTable::default();
+        let light_table =
+            Delta::for_light_agent(&empty, table).apply_to(&empty).ok_or("the table has no light form")?;
         for machine in self.machines.iter().filter(|machine| machine.is_participant()) {
             let is_voter = self.checker.configuration().is_some_and(|c| c.voters.contains(&machine.node));
             let is_renewed = machine.identity.certified.is_some_and(|(key, generation)| {
                 generation == open.generation && table.credential(&key).is_some_and(|it| it.successor().is_none())
             });
+            let table = if machine.is_light { &light_table } else { table };
             let is_stored =
                 matches!(access_files::load_table(&machine.disk), AccessFile::Valid(copy) if copy.table == *table);
             let lacks = match () {

@@ -17,17 +17,17 @@ impl World {
         self.plan.knobs.access_us > 0
     }
 
-    /// Gives the first agent an authority and a certificate, as `agent --init` does.
-    pub(super) fn create_authority(&mut self) {
+    /// Gives an agent an authority and a certificate, as `agent --init` does.
+    pub(super) fn create_authority(&mut self, machine: usize) {
         let (random, cert_ttl_secs) = (&mut self.streams.access, self.plan.knobs.cert_ttl_secs);
         let ((authority, secret), agent_key) = (fake_signer::authority(1, new_key(random), false), new_key(random));
-        let machine = &mut self.machines[0];
+        let machine = &mut self.machines[machine];
         let key = SigningKey { generation: 1, id: authority.key, secret };
         access_files::save_keys(&machine.disk, &[key]).expect("a new disk has no faults");
-        let expires = machine.wall(cert_ttl_secs * SECOND).0 / SECOND as i64;
+        let expires = machine.wall(self.at + cert_ttl_secs * SECOND).0 / SECOND as i64;
         machine.identity = AgentIdentity {
             certified: Some((agent_key, 1)),
-            renew_at_us: cert_ttl_secs * SECOND / 2,
+            renew_at_us: self.at + cert_ttl_secs * SECOND / 2,
             initial: Some(InitialAuthority { authority, agent_key, expires, cert_ttl_secs }),
             ..AgentIdentity::default()
         };

@@ -69,6 +69,10 @@ pub enum Action {
     LoseGossip { agent: usize, for_us: u64 },
     /// Limits the bandwidth of every connection, or lifts the limit.
     SlowLinks { bytes_per_second: Option<u64> },
+    /// Drops `loss` thousandths of the packets to and from the agent.
+    Lossy { agent: usize, loss: u64 },
+    /// Makes each lookup of a name take `delay_us`. With `fail`, none succeeds.
+    SlowNames { delay_us: u64, fail: bool },
     // ---- clocks ----
     /// Shifts the agent's wall clock by `by_us`.
     Clock { agent: usize, by_us: i64 },
@@ -173,6 +177,23 @@ pub enum Action {
     RevokeAgent { agent: usize },
     /// Kills the agent, and removes or corrupts the file of its access table.
     LoseAccessTable { agent: usize, is_removed: bool, down_us: u64 },
+    /// An operator replaces the agent's file of cluster tokens.
+    EditTokens { agent: usize, tokens: TokenFile },
+    /// An operator shuts down a machine that has never had the cluster's token.
+    RemoveStranger { agent: usize },
+}
+
+/// The contents of a file of cluster tokens. A light agent uses only the light token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TokenFile {
+    /// The servers' token.
+    #[default]
+    Servers,
+    /// The servers' token and the light token.
+    Both,
+    /// The token of another cluster.
+    Wrong,
 }
 
 /// A phase of the move of a replica.
@@ -250,6 +271,10 @@ impl Action {
             Self::Weather { .. } => "weather",
             Self::ReplayGossip { .. } => "replay-gossip",
             Self::LoseGossip { .. } => "lose-gossip",
+            Self::Lossy { .. } => "lossy",
+            Self::SlowNames { .. } => "slow-names",
+            Self::EditTokens { .. } => "edit-tokens",
+            Self::RemoveStranger { .. } => "remove-stranger",
             Self::Clock { .. } => "clock",
             Self::Pace { .. } => "pace",
             Self::SlowDisk { .. } => "slow-disk",
@@ -324,6 +349,7 @@ impl Action {
             | Self::Keep { .. }
             | Self::Trim { .. }
             | Self::SlowLinks { .. }
+            | Self::SlowNames { .. }
             | Self::CreateTopic { .. }
             | Self::DeleteTopic { .. }
             | Self::TrimShard { .. }
@@ -348,6 +374,9 @@ impl Action {
             | Self::SlowReader { agent, .. }
             | Self::ReplayGossip { agent }
             | Self::LoseGossip { agent, .. }
+            | Self::Lossy { agent, .. }
+            | Self::EditTokens { agent, .. }
+            | Self::RemoveStranger { agent }
             | Self::Clock { agent, .. }
             | Self::Pace { agent, .. }
             | Self::SlowDisk { agent, .. }

@@ -20,6 +20,12 @@ pub(super) struct AgentIdentity {
     pub(super) renew_at_us: u64,
     /// The authority that this agent has created.
     pub(super) initial: Option<InitialAuthority>,
+    /// Whether it starts with `--init`.
+    pub(super) has_init_flag: bool,
+    /// Whether its process runs, but waits for a certificate or for the clock.
+    pub(super) is_waiting: bool,
+    /// Whether it has signed its provisional certificate with the token of another cluster.
+    pub(super) has_foreign_certificate: bool,
     /// Whether it has met an established cluster, and so founds none with its cluster token.
     pub(super) has_met_cluster: bool,
     /// Whether its file no longer has the cluster token, so that it cannot answer inquiries.

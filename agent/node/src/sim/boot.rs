@@ -11,6 +11,7 @@ use super::random::Random;
 use super::recovery::wal_options;
 use super::shard_files;
 use crate::bootstrap::SymbolicKeys;
+use crate::entry::Founding;
 use crate::node::{CatalogFile, Formation, Gate, LOOK_FOR_DEFAULT, Options, ShardBoot};
 use crate::start::PersistedState;
 use quorate_membership::Topology;
@@ -29,7 +30,13 @@ pub(super) const RECORD_BYTES_MAX: usize = 64 << 10;
 
 impl Machine {
     /// Starts the agent from this machine's disk.
-    pub(super) fn boot(&mut self, at: u64, knobs: &Knobs, random: &mut Random) -> Result<(), ExitReason> {
+    pub(super) fn boot(
+        &mut self,
+        at: u64,
+        knobs: &Knobs,
+        founding: Founding,
+        random: &mut Random,
+    ) -> Result<(), ExitReason> {
         let disk = LogName::Main.folder(&self.disk);
         self.main.finish_reset(&disk).map_err(ExitReason::Log)?;
         self.copy_reported = false;
@@ -47,9 +54,9 @@ impl Machine {
         let now = Now { mono: clock.read(at), wall: self.wall(at) };
         let boot = random.next().max(1);
         let (epoch, log_id) = (found.opened.meta.boot_epoch, found.opened.meta.log_id);
-        let node_options = self.options(knobs, boot, random);
+        let node_options = self.options(knobs, founding, boot, random);
         let record = bootstrap_file::load(&*disk, self.node)?;
-        let expects = self.expect > 0 || !record.is_empty();
+        let expects = matches!(founding, Founding::Together(_)) || !record.is_empty();
         let (known, tags, facts) = (self.known.clone(), self.tags.clone(), self.facts.clone());
         // A failing disk leaves gaps in the record of starts. A clone with a gap could be undetectable.
         let is_stored = !self.had_disk_fault() || boot.is_multiple_of(2) || self.lineage.is_clone;
@@ -114,7 +121,7 @@ impl Machine {
         ShardBoot { catalog, folders, ..ShardBoot::default() }
     }
 
-    fn options(&self, knobs: &Knobs, boot: u64, random: &mut Random) -> Options {
+    fn options(&self, knobs: &Knobs, founding: Founding, boot: u64, random: &mut Random) -> Options {
         let mut fresh_log_id = [0; 16];
         fresh_log_id[..8].copy_from_slice(&random.next().to_le_bytes());
         fresh_log_id[8..].copy_from_slice(&random.next().to_le_bytes());
@@ -128,10 +135,10 @@ impl Machine {
             tags: self.zone.iter().map(|zone| ("zone".to_owned(), zone.clone())).collect(),
             advertise: if self.learns_address { ([0; 4], self.addr.port()).into() } else { self.addr },
             formation: Formation {
-                bootstrap: self.bootstrap,
+                bootstrap: matches!(founding, Founding::AtOnce | Founding::Alone),
                 seeds: self.join.clone(),
-                look_for: LOOK_FOR_DEFAULT,
-                expect: self.expect,
+                look_for: if founding == Founding::AtOnce { Duration::ZERO } else { LOOK_FOR_DEFAULT },
+                expect: if let Founding::Together(expect) = founding { expect } else { 0 },
             },
             keys: Arc::new(SymbolicKeys(self.node)),
             fresh_log_id,

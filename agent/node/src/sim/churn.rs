@@ -43,6 +43,7 @@ impl Plan {
             }
             Faults::Compaction => super::compacting::draw(seed),
             Faults::Outages => super::outage_plan::draw(seed),
+            Faults::Booting => super::booting_plan::draw(seed),
             Faults::Rest => super::resting::draw(seed),
             Faults::Fleet => super::fleet_plan::draw(seed),
             Faults::Moves => super::move_plan::draw(seed),

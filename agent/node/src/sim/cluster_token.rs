@@ -1,16 +1,14 @@
-//! What the server does with a cluster token: it starts an agent with a provisional certificate, and turns it into a
-//! joining one once it meets an established cluster.
+//! What machines do with cluster tokens: provisional certificates, inquiries at join addresses, and edits of the file.
 
 use super::access_files;
-use super::bootstrap_file;
-use super::fake_signer;
-use super::logs::LogName;
+use super::fake_signer::{self, CLUSTER_TOKEN, LIGHT_TOKEN};
 use super::machine::Machine;
-use super::plan::letter;
+use super::plan::TokenFile;
 use super::world::World;
 use crate::bootstrap::{Keys, SymbolicKeys};
+use crate::entry::Survey;
 use crate::machine::access::Authority;
-use crate::node::{AccessFile, Founding};
+use crate::node::{AccessFile, Founding, Input, SigningInput};
 use quorate_protocol::access::{CredentialId, NewClusterToken};
 
 const PROVISIONAL_KEY: CredentialId = CredentialId([0xc0; 32]);
@@ -20,32 +18,45 @@ impl Machine {
         self.identity.certified.is_some_and(|(_, generation)| generation == Authority::PROVISIONAL_GENERATION)
     }
 
-    /// Whether this agent no longer trusts the provisional authority, and `other` has an unlisted certificate from it.
+    pub(super) fn sign_provisional(&mut self) {
+        let key = CredentialId(SymbolicKeys(self.node).public());
+        self.identity.certified = Some((key, Authority::PROVISIONAL_GENERATION));
+        self.identity.renew_at_us = u64::MAX;
+        self.identity.has_foreign_certificate = self.tokens == TokenFile::Wrong;
+    }
+
+    /// Whether `other` has a provisional certificate that this agent does not trust, or no longer does.
     pub(super) fn refuses_provisional(&self, other: &Self) -> bool {
         let Some((key, _)) = other.identity.certified.filter(|_| other.is_provisional()) else { return false };
         match self.access_table().filter(|table| table.is_founded()) {
+            _ if self.identity.has_foreign_certificate || other.identity.has_foreign_certificate => true,
             Some(table) => table.credential(&key).is_none(),
             None => !self.is_provisional(),
         }
     }
 
-    fn log_id(&self) -> Option<[u8; 16]> {
+    /// Returns the cluster token with which this agent joins.
+    pub(super) fn own_token(&self) -> CredentialId {
+        if self.is_light { LIGHT_TOKEN } else { CLUSTER_TOKEN }
+    }
+
+    /// Returns the tokens of this cluster that the agent can prove.
+    fn cluster_tokens(&self) -> Vec<NewClusterToken> {
+        let ids: &[CredentialId] = match self.tokens {
+            TokenFile::Wrong => &[],
+            _ if self.is_light => &[LIGHT_TOKEN],
+            TokenFile::Servers => &[CLUSTER_TOKEN],
+            TokenFile::Both => &[CLUSTER_TOKEN, LIGHT_TOKEN],
+        };
+        ids.iter().map(|id| NewClusterToken { id: *id, is_light: *id == LIGHT_TOKEN }).collect()
+    }
+
+    pub(super) fn log_id(&self) -> Option<[u8; 16]> {
         self.process.as_ref()?.log_id
     }
 }
 
 impl World {
-    /// Gives a machine that is about to start a provisional certificate, if it may found a cluster.
-    pub(super) fn prepare_with_token(&mut self, machine: usize) {
-        let (expect, m) = (self.plan.agents.get(machine).map_or(0, |it| it.expect), &mut self.machines[machine]);
-        if m.identity.certified.is_none() && expect > 0 && !m.identity.has_met_cluster {
-            let key = CredentialId(SymbolicKeys(m.node).public());
-            m.identity.certified = Some((key, Authority::PROVISIONAL_GENERATION));
-            m.identity.renew_at_us = u64::MAX;
-        }
-        m.expect = if m.is_provisional() { expect } else { 0 };
-    }
-
     /// Returns what `machine` would record as the first leader, unless it has seen the founding complete.
     pub(super) fn founding_of(&self, machine: usize) -> Option<Founding> {
         let machine = &self.machines[machine];
@@ -54,27 +65,50 @@ impl World {
         (machine.is_provisional() && !is_founded).then(|| Founding {
             authority: fake_signer::authority(Authority::PROVISIONAL_GENERATION, PROVISIONAL_KEY, false).0,
             cert_ttl_secs: self.plan.knobs.cert_ttl_secs,
-            tokens: vec![NewClusterToken { id: fake_signer::CLUSTER_TOKEN, is_light: false }],
+            tokens: machine.cluster_tokens(),
         })
     }
 
-    /// Lets each agent that waits to found a cluster ask the others whether they have one.
-    pub(super) fn inquire(&mut self) {
-        for machine in 0..self.machines.len() {
-            let m = &self.machines[machine];
-            if !m.is_up() || !m.is_provisional() || m.log_id().is_some() {
-                continue;
-            }
-            let record = bootstrap_file::load(&*LogName::Main.folder(&m.disk), m.node).ok();
-            let vote = record.and_then(|record| Some(record.bootstrap_vote?.proposal.id()));
-            let holders = self.machines.iter().filter(|other| !other.identity.lacks_token);
-            let logs: Vec<_> = holders.filter_map(Machine::log_id).collect();
-            if !logs.is_empty() && vote.is_none_or(|own| !logs.contains(&own)) {
-                self.log(format_args!("{} joins a cluster instead of founding one", letter(machine)));
-                self.end_process(machine);
-                self.empty_disk(machine);
-                self.machines[machine].identity.has_met_cluster = true;
-            }
+    /// Returns the members of a cluster that `machine` reaches at its join addresses, and that prove its token.
+    pub(super) fn members_at_join_addresses(&self, machine: usize) -> Vec<usize> {
+        let asking = &self.machines[machine];
+        let addrs: Vec<_> = asking.join.iter().flat_map(|name| self.resolve(machine, name)).flatten().collect();
+        let answers = |other: &usize| {
+            let it = &self.machines[*other];
+            let has_token = it.cluster_tokens().iter().any(|token| token.id == asking.own_token());
+            let is_member = it.accepts_requests() && (it.log_id().is_some() || !it.is_provisional());
+            let is_reached = addrs.contains(&it.addr) && self.are_connected(machine, *other);
+            is_member && is_reached && has_token && !it.identity.lacks_token && asking.tokens != TokenFile::Wrong
+        };
+        (0..self.machines.len()).filter(|other| *other != machine).filter(answers).collect()
+    }
+
+    pub(super) fn are_connected(&self, one: usize, other: usize) -> bool {
+        self.network.is_open(one, other) && self.network.is_open(other, one)
+    }
+
+    pub(super) fn survey(&self, machine: usize) -> Survey {
+        let members = self.members_at_join_addresses(machine);
+        Survey {
+            has_member: !members.is_empty(),
+            has_same_cluster_id: !members.is_empty() && !self.machines[machine].identity.has_foreign_certificate,
+            logs: members.iter().filter_map(|member| self.machines[*member].log_id()).collect(),
         }
+    }
+
+    pub(super) fn edit_tokens(&mut self, machine: usize, tokens: TokenFile) -> bool {
+        let has_changed = std::mem::replace(&mut self.machines[machine].tokens, tokens) != tokens;
+        let tokens = self.machines[machine].cluster_tokens();
+        self.feed(machine, Input::Signing(SigningInput::ClusterTokens(tokens)));
+        has_changed
+    }
+
+    pub(super) fn remove_stranger(&mut self, machine: usize) -> bool {
+        let is_stranger = self.machines[machine].tokens == TokenFile::Wrong;
+        if is_stranger {
+            self.end_process(machine);
+            (self.machines[machine].retired, self.machines[machine].identity.is_waiting) = (true, false);
+        }
+        is_stranger
     }
 }

@@ -72,6 +72,9 @@ impl World {
             // Long enough for the checks after a quiet period.
             return self.run_to(self.at + QUIET_US + 30 * SECOND);
         }
+        if self.plan.knobs.boots {
+            return self.check_booted_fleet();
+        }
         if self.plan.knobs.cuts_links {
             return self.check_broken_links();
         }
@@ -142,6 +145,8 @@ impl World {
         self.log(format_args!("--- calm"));
         self.clients_run = false;
         self.network.loss = 0;
+        self.network.lossy.clear();
+        (self.network.lookup_us, self.network.names_fail) = (0, false);
         self.network.duplicate = 0;
         self.network.reorder = 0;
         self.network.bytes_per_second = None;
@@ -157,6 +162,7 @@ impl World {
                 continue;
             }
             self.audit(machine);
+            self.set_unset_clock(machine);
             self.machines[machine].disk.heal();
             self.machines[machine].slow_disk = None;
             self.machines[machine].hangs_us = None;
@@ -335,7 +341,7 @@ impl World {
             return Err(format!("{} is drained, or its role is pinned", held.name));
         }
         let lost_members = configuration.members().iter().filter(|n| !present.contains(n)).count();
-        let capacity = self.plan.knobs.replicas_max.min(ours().count() + lost_members);
+        let capacity = self.plan.knobs.replicas_max.min(ours().filter(|m| !m.is_light).count() + lost_members);
         if configuration.members().len() < capacity || !configuration.outgoing.is_empty() {
             return Err(format!("{} of {capacity} agents are in the group", configuration.members().len()));
         }

@@ -296,6 +296,17 @@ impl Counters {
                 "pulses lost",
                 "leader changes at rest",
             ],
+            Faults::Booting => vec![
+                "unplug",
+                "edit-tokens",
+                "remove-stranger",
+                "slow-names",
+                "starts with an unset clock",
+                "lossy leaders replaced",
+                "servers renumbered",
+                "light agents replaced",
+                "first machines wiped",
+            ],
             Faults::Fleet => vec![
                 "pause",
                 "unplug",

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The join key of the cluster token that all machines have.
 pub(super) const CLUSTER_TOKEN: CredentialId = CredentialId([0xc1; 32]);
+/// The join key of the cluster token for light agents.
+pub(super) const LIGHT_TOKEN: CredentialId = CredentialId([0xc2; 32]);
 
 /// The content of a certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]

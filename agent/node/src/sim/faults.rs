@@ -114,6 +114,13 @@ impl World {
             Action::Rebuild { agent } => self.rebuild_replicas(agent),
             Action::LoseShardFolder { agent, shard, down_us } => self.lose_shard_folder(agent, shard, down_us),
             Action::LoseCatalog { agent, down_us } => self.lose_catalog(agent, down_us),
+            Action::Lossy { agent, loss } => self.network.lossy.insert(agent, loss) != Some(loss),
+            Action::SlowNames { delay_us, fail } => {
+                (self.network.lookup_us, self.network.names_fail) = (delay_us, fail);
+                true
+            }
+            Action::EditTokens { agent, tokens } => self.edit_tokens(agent, tokens),
+            Action::RemoveStranger { agent } => self.remove_stranger(agent),
             Action::RotateAuthority => self.rotate_authority(),
             Action::RevokeAgent { agent } => self.revoke_agent(agent),
             Action::LoseAccessTable { agent, is_removed, down_us } => {

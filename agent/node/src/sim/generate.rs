@@ -94,18 +94,7 @@ pub(super) fn agents(random: &mut Random, n: usize) -> Vec<AgentPlan> {
                 (false, true) => random.between(0, 500) * MS,
                 (false, false) => random.between(0, 2_000) * MS,
             };
-            AgentPlan {
-                start_us,
-                bootstrap: bootstraps,
-                expect: 0,
-                join,
-                wall_us,
-                pace,
-                name: None,
-                foreign: false,
-                zone: None,
-                old: false,
-            }
+            AgentPlan { start_us, bootstrap: bootstraps, join, wall_us, pace, ..AgentPlan::default() }
         })
         .collect()
 }

@@ -121,6 +121,7 @@ impl World {
             LineageOutput::SaveStarts(starts) => stored.starts = Some(Arc::unwrap_or_clone(starts)),
             LineageOutput::SaveKnown(known) => stored.known = Arc::unwrap_or_clone(known),
             LineageOutput::SaveNamesake => stored.is_namesake = true,
+            LineageOutput::SaveSecondLog(log_id) => stored.second_log = Some(log_id),
             LineageOutput::Disconnect { node, boot } => {
                 for (link, side) in self.network.links_of(machine, run_id) {
                     let other = &self.network.links[&link].ends[1 - side];

@@ -25,16 +25,10 @@ impl World {
             // The node has left the cluster and its data directory was archived, so the agent starts as a new node.
             self.empty_disk(machine);
         }
-        if self.plan.knobs.has_cluster_token {
-            self.prepare_with_token(machine);
-        }
-        // The agent starts once it has joined.
-        if self.has_own_authority() && self.machines[machine].identity.certified.is_none() {
-            return;
-        }
+        let Some(founding) = self.enter(machine, None) else { return };
         let at = self.at;
         let knobs = self.plan.knobs.clone();
-        match self.machines[machine].boot(at, &knobs, &mut self.streams.ids[machine]) {
+        match self.machines[machine].boot(at, &knobs, founding, &mut self.streams.ids[machine]) {
             Ok(()) => {
                 let (node, run_id) = (self.machines[machine].node, self.machines[machine].start_count);
                 let last = self.machines[machine].main.durable.log.len();

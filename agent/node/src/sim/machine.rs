@@ -8,7 +8,7 @@ use super::clock::Clock;
 use super::event::Event;
 use super::lineage::DiskLineage;
 use super::logs::{Durable, LogName, OpenLog, ShardFolder, StoredLog};
-use super::plan::{AgentPlan, SECOND, letter};
+use super::plan::{AgentPlan, SECOND, TokenFile, letter};
 use super::random::Random;
 use crate::machine::access::AccessTable;
 use crate::machine::catalog::Shard;
@@ -23,7 +23,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 /// The wall clock time at the start of a simulation run. The choice of this value must not affect the run's result.
-const WALL_ORIGIN_US: i64 = 1_700_000_000_000_000;
+const WALL_ORIGIN_US: i64 = 1_800_000_000_000_000;
 
 /// The current agent version.
 const VERSION: &str = "1.0.0";
@@ -45,6 +45,7 @@ pub(super) struct Machine {
     pub(super) expect: usize,
     /// Whether the agent runs with `--light`.
     pub(super) is_light: bool,
+    pub(super) tokens: TokenFile,
     pub(super) join: Vec<String>,
     pub(super) known: Vec<KnownPeer>,
     pub(super) lineage: DiskLineage,
@@ -202,8 +203,9 @@ impl Machine {
             clock_rate: plan.pace,
             bootstrap: plan.bootstrap,
             expect: plan.expect,
-            is_light: false,
-            join: plan.join.iter().map(|j| host(*j)).collect(),
+            is_light: plan.light,
+            tokens: plan.tokens,
+            join: plan.join_name.iter().cloned().chain(plan.join.iter().map(|j| host(*j))).collect(),
             known: Vec::new(),
             lineage: DiskLineage::default(),
             tags: BTreeMap::new(),
@@ -420,6 +422,10 @@ impl Machine {
     /// Returns the wall clock reading at simulated time `at`.
     pub(super) fn wall(&self, at: u64) -> Wall {
         Wall((WALL_ORIGIN_US + at as i64).saturating_add(self.wall_us))
+    }
+
+    pub(super) fn has_unset_clock(&self, at: u64) -> bool {
+        self.wall(at).0 < quorate_primitives::EARLIEST_TIME_SECS * SECOND as i64
     }
 }
 

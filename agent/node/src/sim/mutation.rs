@@ -173,6 +173,7 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::IdScopeNotShared | Mutant::ReusedIdAcknowledged => {
             Harness::Processes("interfaces::idempotency_keys_and_reads_follow_one_rule_in_each_interface")
         }
+        Mutant::SecondLogServes => Harness::Processes("second_log::"),
         Mutant::FormerIdScopeIgnored => Harness::Processes("interfaces::keys_and_imports_from_before_the_shared_scope"),
         Mutant::FilesBeforeStart => Harness::Stories("trim::crash_at_any_step_of_trim_leaves_log_intact"),
         Mutant::IndexBelieved => Harness::Tales("search::tests::stale_index_of_replaced_entries_is_rebuilt"),
@@ -256,6 +257,15 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::ProvisionalAuthorityKept
         | Mutant::RefusalIsSilence
         | Mutant::RotationVoidsClusterTokens => Harness::Tales("cluster_token::"),
+        Mutant::FoundsWithUnsetClock
+        | Mutant::FounderKeepsOldToken
+        | Mutant::FoundingTokensStale
+        | Mutant::StrangerNeverForgotten
+        | Mutant::WaitingAgentIsSilent
+        | Mutant::BootstrapIgnoresSilence
+        | Mutant::LastLeaderDialledForEver
+        | Mutant::LightAgentKeepsName
+        | Mutant::PacketLossIgnored => Harness::Tales("booting::"),
         Mutant::LightAgentChosen | Mutant::LightKeyIgnored | Mutant::LightAgentDroppedEarly => {
             Harness::Tales("light_agents::")
         }

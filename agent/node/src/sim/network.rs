@@ -72,6 +72,11 @@ pub(super) struct Network {
     pub(super) lost_changes: u64,
     /// Whether the requests for real votes in shards are dropped.
     pub(super) loses_votes: bool,
+    /// The machines that lose packets of their own, each with its loss in thousandths.
+    pub(super) lossy: BTreeMap<usize, u64>,
+    /// The duration of the lookup of a name, and whether it fails.
+    pub(super) lookup_us: u64,
+    pub(super) names_fail: bool,
     pub(super) loss: u64,
     pub(super) duplicate: u64,
     pub(super) reorder: u64,
@@ -121,6 +126,9 @@ impl Network {
             recorded_gossip: BTreeMap::new(),
             lost_changes: 0,
             loses_votes: false,
+            lossy: BTreeMap::new(),
+            lookup_us: 0,
+            names_fail: false,
             loss: knobs.loss,
             duplicate: knobs.duplicate,
             reorder: knobs.reorder,
@@ -145,6 +153,11 @@ impl Network {
         };
         self.lost_changes = self.lost_changes.checked_sub(1)?;
         Some(counter)
+    }
+
+    /// Returns the share of the packets between two machines that are lost, in thousandths.
+    pub(super) fn loss_between(&self, machines: [usize; 2]) -> u64 {
+        machines.iter().filter_map(|machine| self.lossy.get(machine).copied()).fold(self.loss, u64::max)
     }
 
     /// Returns a random one-way packet delay.
@@ -216,7 +229,9 @@ impl Network {
         let reorder_delay = self.reorder_delay(random);
         let (mut arrives, late) = (at + self.delay(random) + reorder_delay, reorder_delay > 0);
         let mut lost = 0;
-        while lost < 5 && random.chance(self.loss) {
+        let machines = self.links.get(&link).map(|link| link.ends.each_ref().map(|end| end.machine));
+        let loss = machines.map_or(self.loss, |machines| self.loss_between(machines));
+        while lost < 5 && random.chance(loss) {
             arrives += RESEND_US;
             lost += 1;
         }

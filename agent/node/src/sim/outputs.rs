@@ -67,7 +67,7 @@ impl World {
                 }
                 let found = self.resolve(machine, &seed);
                 self.push_to(
-                    at,
+                    at + self.network.lookup_us,
                     machine,
                     run_id,
                     ProcessEvent::Input(Input::Resolved { name: seed, found, missing: Vec::new() }),
@@ -106,7 +106,9 @@ impl World {
                     if self.log_ids.is_empty() && self.machines[machine].expect > 0 {
                         self.counters.count("founded together");
                     }
-                    self.log_ids.insert(log_id);
+                    if self.log_ids.insert(log_id) {
+                        self.check_clock_of_founder(machine);
+                    }
                 }
             }
             Output::Lineage(output) => self.lineage_output(machine, run_id, output),
@@ -346,7 +348,7 @@ impl World {
         self.counters.add("datagrams doubled", copies - 1);
         for _ in 0..copies {
             let random = &mut self.streams.network[machine];
-            let lost = random.chance(self.network.loss);
+            let lost = random.chance(self.network.loss_between([machine, end.machine]));
             let reorder_delay = self.network.reorder_delay(random);
             let arrives = self.at + self.network.delay(random) + reorder_delay;
             // Datagrams are not buffered for a receiver that has stopped reading.

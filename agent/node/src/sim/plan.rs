@@ -2,7 +2,7 @@
 //! The faults and requests in a plan are fixed. Everything else that is random in a run, such as packet delays, is
 //! derived from the plan's seed.
 
-pub(super) use super::action::Action;
+pub(super) use super::action::{Action, TokenFile};
 use super::clock::NOMINAL_RATE;
 use super::random::Random;
 use super::script::{Call, ConsumerPlan};
@@ -45,6 +45,8 @@ pub enum Faults {
     Compaction,
     /// Repeated short outages and restarts under the default settings, in some runs of a restored log.
     Outages,
+    /// A fleet that boots with late networks, wrong clocks, slow names and wrong token files, and has light agents.
+    Booting,
 }
 
 impl Faults {
@@ -62,6 +64,7 @@ impl Faults {
         ("rest", Self::Rest),
         ("compaction", Self::Compaction),
         ("outages", Self::Outages),
+        ("booting", Self::Booting),
     ];
 }
 
@@ -126,6 +129,15 @@ pub struct AgentPlan {
     /// Whether the agent runs an older version until it is upgraded.
     #[serde(default)]
     pub old: bool,
+    /// Whether the agent is light.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub light: bool,
+    /// The cluster tokens that the agent has at first.
+    #[serde(default)]
+    pub tokens: TokenFile,
+    /// A name for several machines, which replaces `join`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub join_name: Option<String>,
 }
 
 /// The network, disk and node parameters of a run.
@@ -242,6 +254,9 @@ pub struct Knobs {
     /// Whether the only final check is that the cluster settles, which then follows the faults directly.
     #[serde(default)]
     pub only_settles: bool,
+    /// Whether the run ends with the checks of a fleet that has booted, instead of the usual final checks.
+    #[serde(default)]
+    pub boots: bool,
     /// If set, the first agent starts with a restored log instead of bootstrapping one. The backup had this many trimmed
     /// records, and this many readable ones.
     #[serde(default)]
@@ -309,6 +324,7 @@ impl Knobs {
             rests: false,
             compacts: false,
             only_settles: false,
+            boots: false,
             restored: None,
         }
     }

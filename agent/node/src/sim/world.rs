@@ -6,8 +6,9 @@ use super::access_request::AccessClients;
 use super::checker::InvariantChecker;
 use super::client::Operation;
 use super::counters::Counters;
-use super::event::{Event, ProcessEvent};
+use super::event::{Dial, Event, ProcessEvent};
 use super::event_history::EventHistory;
+use super::fake_signer::{CLUSTER_TOKEN, LIGHT_TOKEN};
 use super::fence_request::FenceClients;
 use super::invariant::Invariant;
 use super::key_client::KeyClients;
@@ -211,8 +212,10 @@ impl World {
         }
         if self.has_own_authority() {
             match self.plan.knobs.has_cluster_token {
-                true => self.checker.on_token_requested(super::fake_signer::CLUSTER_TOKEN, u32::MAX),
-                false => self.create_authority(),
+                true => [CLUSTER_TOKEN, LIGHT_TOKEN]
+                    .into_iter()
+                    .for_each(|it| self.checker.on_token_requested(it, u32::MAX)),
+                false => self.machines[0].identity.has_init_flag = true,
             }
             self.push(self.plan.knobs.access_us, Event::Access);
         }
@@ -425,6 +428,7 @@ impl World {
             Event::StopCopy { copy } => self.stop_copy(copy),
             Event::Housekeeping => {
                 self.housekeeping();
+                self.count_packets(HOUSEKEEPING_US);
                 (0..self.machines.len()).for_each(|machine| self.report_space(machine));
                 self.push(self.at + HOUSEKEEPING_US, Event::Housekeeping);
             }
@@ -445,6 +449,9 @@ impl World {
                 self.continue_dial(machine, run_id, (dial, addr), started)
             }
             ProcessEvent::Dialled { dial, addr } => self.dialled(machine, run_id, dial, addr),
+            ProcessEvent::DialTimeout { dial: Dial::Seed(seed), addr } if self.finds_waiting_agent(machine, addr) => {
+                self.feed(machine, Input::SeedWaiting { seed });
+            }
             ProcessEvent::DialTimeout { dial, addr } => {
                 self.dial_failed(machine, run_id, dial, &format!("no answer from {addr} over UDP"));
             }

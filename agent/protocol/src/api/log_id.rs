@@ -3,6 +3,8 @@
 //!
 //! Given two log ids, it is therefore possible to check whether one log was restored from a backup of the other.
 //!
+//! If one agent has created the log with `--bootstrap`, they are a hash that identifies that agent's node.
+//!
 //! The last 8 bytes of a shard's log id never change. They identify the shard across any number of recoveries.
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -21,6 +23,18 @@ pub fn restored(fresh: [u8; 16], from: &[u8; 16]) -> [u8; 16] {
 /// Returns `true` if the log `id` was restored from a backup of the log `from`.
 pub fn is_restored(id: &[u8; 16], from: &[u8; 16]) -> bool {
     id[8..] == origin_hash(&id[..8], from)
+}
+
+/// Derives the id of a log that `node` creates alone with `--bootstrap`. `fresh` must be random.
+pub fn bootstrapped(fresh: [u8; 16], node: u64) -> [u8; 16] {
+    let mut id = fresh;
+    id[8..].copy_from_slice(&xxh3_64(&[&fresh[..8], b"bootstrapped by", &node.to_le_bytes()].concat()).to_le_bytes());
+    id
+}
+
+/// Returns `true` if `node` has created the log `id` with `--bootstrap`. A restore or a recovery never gives such an id.
+pub fn is_bootstrapped_by(id: &[u8; 16], node: u64) -> bool {
+    bootstrapped(*id, node) == *id
 }
 
 /// Derives the id of a shard's log that is recovered or restored from the log `from`. `fresh` must be random.

@@ -20,6 +20,8 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         let subject = view.subject(diagnostics);
         if is_read_only(diagnostics) {
             out.push(read_only(&diagnostics.name, &diagnostics.data));
+        } else if diagnostics.is_light {
+            out.extend(diagnostics.disk.space.full.then(|| full_light_agent(diagnostics, &subject)));
         } else {
             check_free_space(&diagnostics.name, &subject, &diagnostics.disk.space, &diagnostics.data, out);
         }
@@ -97,6 +99,12 @@ fn check_free_space(name: &str, subject: &str, space: &DiskSpace, data: &str, ou
         bytes_up_to_gib(space.reserve)
     ));
     out.push(add_free_space_steps(finding, data));
+}
+
+fn full_light_agent(AgentDiagnostics { name, data, .. }: &AgentDiagnostics, subject: &str) -> Finding {
+    Finding::new(Cause::DiskFull, name, format!("the disk of {name} is nearly full"))
+        .evidence(format!("{subject} is light: it stores no records, but needs space to renew its certificate"))
+        .next(format!("on the machine of {name}, see what uses the space, and free some: `df -h {}`", path(data)))
 }
 
 fn add_free_space_steps(finding: Finding, data: &str) -> Finding {

@@ -61,6 +61,11 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             check_validity_period(view, &name, local.node, certificate, now, true, out);
             check_expires_soon(view, &name, certificate, now, &[], out);
         }
+        let is_expired = |trouble: &&ConnectFailure| view.has_own_authority && trouble.detail == "authority_dates";
+        if let Some(trouble) = local.certificate_trouble.as_ref().filter(is_expired) {
+            // Every connection fails for this reason, so the other rules would only report its effects.
+            return out.push(expired_authority(&name, &local.data, trouble));
+        }
         if let Some(trouble) = &local.certificate_trouble {
             let cause = cause_of(&trouble.detail).unwrap_or(Cause::CertificateUnusable);
             let dir = local.certificate.as_ref().map(|certificate| certificate.dir.as_str()).unwrap_or_default();
@@ -83,6 +88,17 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         check_connections(view, diagnostics, out);
     }
     check_probes(view, out);
+}
+
+fn expired_authority(name: &str, data: &str, trouble: &ConnectFailure) -> Finding {
+    Finding::new(Cause::CertificateExpired, name, format!("the certificate authority has expired, so {name} cannot connect"))
+        .evidence(trouble.text.split(';').next().unwrap_or_default())
+        .isolates()
+        .next("check the clock: `date -u`; correct it with NTP if it is wrong")
+        .next(format!(
+            "if it is right: stop all agents, and run `quorate recover --data {}` on one voter, which creates a new authority; the others then join again",
+            path(data)
+        ))
 }
 
 fn is_own(view: &CaseView<'_>, diagnostics: &AgentDiagnostics) -> bool {

@@ -11,7 +11,7 @@ use std::io::Read;
 #[cfg(unix)]
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The environment variable that holds a token. Child processes do not inherit it.
 pub const TOKEN_VARIABLE: &str = "QUORATE_TOKEN";
@@ -30,7 +30,7 @@ pub struct TokenSource {
     consul_file: Option<PathBuf>,
     variable: Option<OsString>,
     /// The token, once it was read. The file may be a pipe, which cannot be read again.
-    token: OnceLock<JoinToken>,
+    token: Mutex<Option<JoinToken>>,
     cluster_tokens: Mutex<Vec<ClusterToken>>,
 }
 
@@ -44,7 +44,7 @@ impl TokenSource {
     /// `file` takes precedence over `variable`, the value of [`TOKEN_VARIABLE`]. An empty value counts as unset.
     pub fn new(file: Option<PathBuf>, variable: Option<OsString>) -> Self {
         let variable = variable.filter(|value| !unquoted(&value.to_string_lossy()).trim().is_empty());
-        Self { file, consul_file: None, variable, token: OnceLock::new(), cluster_tokens: Mutex::default() }
+        Self { file, consul_file: None, variable, token: Mutex::default(), cluster_tokens: Mutex::default() }
     }
 
     /// Also reports on the permissions of the Consul port's token file.
@@ -82,8 +82,8 @@ impl TokenSource {
     }
 
     /// Returns the token if it has been read.
-    pub(crate) fn get(&self) -> Option<&JoinToken> {
-        self.token.get()
+    pub(crate) fn get(&self) -> Option<JoinToken> {
+        self.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the cluster tokens that have been read, in the order of their file.
@@ -101,10 +101,10 @@ impl TokenSource {
     }
 
     /// Reads the join token.
-    pub fn read(&self) -> Result<&JoinToken, ConfigError> {
+    pub fn read(&self) -> Result<JoinToken, ConfigError> {
         self.load()?;
         let next = "create a token for a client with `quorate token create client`";
-        self.token.get().ok_or_else(|| ConfigError::new("this is a cluster token", "only agents can use it", next))
+        self.get().ok_or_else(|| ConfigError::new("this is a cluster token", "only agents can use it", next))
     }
 
     /// Reads the cluster tokens. The result is empty if the source has a join token instead.
@@ -112,17 +112,13 @@ impl TokenSource {
         self.load().map(|()| self.cluster_tokens())
     }
 
-    /// Reads a regular file again, so that cluster tokens can be added without a restart. An error changes nothing.
+    /// Reads a regular file again, so that tokens can be changed without a restart. An error changes nothing.
     pub(crate) fn refresh(&self) -> Result<(), ConfigError> {
-        if self.token.get().is_none() && self.file.as_deref().is_some_and(Path::is_file) {
-            self.parse()
-        } else {
-            Ok(())
-        }
+        if self.file.as_deref().is_some_and(Path::is_file) { self.parse() } else { Ok(()) }
     }
 
     fn load(&self) -> Result<(), ConfigError> {
-        if self.token.get().is_none() && self.cluster_tokens().is_empty() { self.parse() } else { Ok(()) }
+        if self.get().is_none() && self.cluster_tokens().is_empty() { self.parse() } else { Ok(()) }
     }
 
     fn parse(&self) -> Result<(), ConfigError> {
@@ -137,8 +133,7 @@ impl TokenSource {
         };
         let text = unquoted(text.trim());
         if words(text).any(ClusterToken::has_prefix) {
-            let tokens = parse_cluster_tokens(text, &origin)?;
-            *self.cluster_tokens.lock().unwrap_or_else(PoisonError::into_inner) = tokens;
+            self.replace(None, parse_cluster_tokens(text, &origin)?);
             return Ok(());
         }
         let token = text.parse().map_err(|error: TokenError| {
@@ -148,8 +143,13 @@ impl TokenSource {
             }
             ConfigError::new(format!("{origin} holds no join token"), why, next)
         })?;
-        self.token.get_or_init(|| token);
+        self.replace(Some(token), Vec::new());
         Ok(())
+    }
+
+    fn replace(&self, token: Option<JoinToken>, cluster_tokens: Vec<ClusterToken>) {
+        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
+        *self.cluster_tokens.lock().unwrap_or_else(PoisonError::into_inner) = cluster_tokens;
     }
 }
 

@@ -298,7 +298,7 @@ impl Error {
         match self {
             Self::BeingRead { .. } | Self::Unresolved { .. } | Self::NoAddress(_) => true,
             Self::Certs(error) | Self::Bind(BindError::Identity(error)) => {
-                matches!(error, CertsError::NotYetValid { .. })
+                matches!(error, CertsError::NotYetValid { .. } | CertsError::ClockNotSet { .. })
             }
             Self::Bind(BindError::NotOurs { .. }) => true,
             Self::Enrolment { is_temporary, .. } => *is_temporary,

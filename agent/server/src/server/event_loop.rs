@@ -9,6 +9,7 @@ use super::disk::fatal::fatal;
 use super::handlers::DispatchHandle;
 use super::network::{self, SharedGate};
 use super::overload::Overload;
+use super::packet_counts::PacketCounts;
 use super::replica::Replica;
 use super::round_trips::RoundTrips;
 use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
@@ -153,6 +154,7 @@ pub(super) struct EventLoop {
     pub(super) completeness: watch::Sender<Completeness>,
     pub(super) paths: PathProber,
     pub(super) round_trips: RoundTrips,
+    pub(super) packet_counts: PacketCounts,
     pub(super) overload: Overload,
     pub(super) streams: JoinSet<()>,
     /// Connection failures and certificate details, recorded for diagnostics.
@@ -353,6 +355,7 @@ impl EventLoop {
             Heard::PeerDown { node, reason } => {
                 log::debug!("connection to node {node} ended: {reason}");
                 self.round_trips.forget(node);
+                self.packet_counts.forget(node);
                 self.input(Input::PeerDown { node });
             }
             Heard::FramesLost { node, bulk } => {
@@ -367,10 +370,14 @@ impl EventLoop {
                 if let Some(input) = self.round_trips.on_frame(&self.endpoint, node) {
                     self.input(input);
                 }
+                self.count_packets(node);
                 self.input(network::frame(node, bytes));
             }
             Heard::Datagram { node, bytes } if self.paths.handle_probe(node, &bytes) => {}
-            Heard::Datagram { node, bytes } => self.input(Input::Datagram { node, bytes: bytes.to_vec() }),
+            Heard::Datagram { node, bytes } => {
+                self.count_packets(node);
+                self.input(Input::Datagram { node, bytes: bytes.to_vec() });
+            }
             Heard::Exchange { node, request, reply } => {
                 self.next_request += 1;
                 let token = self.next_request;
@@ -410,6 +417,13 @@ impl EventLoop {
     fn update_peer_key(&mut self, node: NodeId) {
         if let Some(key) = self.endpoint.peer_key(node) {
             self.input(Input::Signing(SigningInput::PeerKey { node, key: CredentialId(key.to_bytes()) }));
+        }
+    }
+
+    fn count_packets(&mut self, node: NodeId) {
+        let (now, is_overloaded) = (self.clock.now().mono, self.overload.is_active());
+        if let Some(input) = self.packet_counts.on_heard(&self.endpoint, now, node, is_overloaded) {
+            self.input(input);
         }
     }
 
@@ -766,6 +780,7 @@ impl EventLoop {
                 let name = self.context.name.clone();
                 disk.run_in_order(move || lineage_files::write_namesake(&path, node, &name));
             }
+            LineageOutput::SaveSecondLog(id) => disk.run_in_order(move || lineage_files::write_second_log(&path, id)),
             LineageOutput::Disconnect { node, boot } => {
                 self.endpoint.disconnect_process(node, boot, &quorate_transport::Code::Superseded.into());
             }

@@ -23,6 +23,7 @@ mod network;
 pub mod offline;
 mod open_files;
 mod overload;
+mod packet_counts;
 mod port_kind;
 mod process_state;
 mod reload_refusals;
@@ -48,7 +49,6 @@ pub use rpc::watch::Events;
 
 use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, Config};
-use access::cluster_token;
 #[cfg(unix)]
 use data_dir::ownership::blame_owner;
 use lifecycle::instance::{AcrossBoots, AgentHandles, BootOutcome, RunningAgent};
@@ -118,10 +118,11 @@ impl Agent {
             let ended = loop {
                 let restarts = match (outcome, &process.token) {
                     (BootOutcome::RestartAfterReset, _) => Ok(true),
-                    (BootOutcome::JoinInstead(join_as), Some(tokens)) => {
-                        cluster_token::join_instead(&mut options, join_as, tokens, &stopped)
+                    (BootOutcome::EnterAgain(survey), Some(tokens)) => {
+                        let sources = (&**tokens, &process.init_responder);
+                        access::entry::enter_again(&mut options, &survey, sources, &process.waiting, &stopped)
                     }
-                    (BootOutcome::Exit | BootOutcome::JoinInstead(_), _) => Ok(false),
+                    (BootOutcome::Exit | BootOutcome::EnterAgain(_), _) => Ok(false),
                 };
                 if !matches!(restarts, Ok(true)) {
                     break restarts.map(drop);

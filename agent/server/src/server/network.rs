@@ -1,6 +1,7 @@
 //! Adapts the transport to the node: converts transport events to inputs, and outputs to sends. It makes no decisions.
 
 use super::error::Error;
+use super::init_probe;
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
 use bytes::Bytes;
 use quorate_certs::KeyHash;
@@ -273,6 +274,9 @@ async fn dial_address(endpoint: &Endpoint, addr: SocketAddr, seed: String, diagn
             );
             let refusal =
                 refusal(&error).or_else(|| (is_rejected && diagnostics.is_provisional()).then(|| why.clone()));
+            if refusal.is_none() && diagnostics.is_provisional() && init_probe::is_waiting(addr).await {
+                return Input::SeedWaiting { seed };
+            }
             return Input::SeedFailed { seed, why, refusal };
         }
     };

@@ -6,6 +6,7 @@ use super::reload_requests::ReloadRequests;
 use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
 use quorate_certs::ClusterToken;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -18,13 +19,17 @@ pub struct ProcessState {
     pub services: CheckedServices,
     /// The configured tags.
     pub tags: Changeable<(String, String)>,
+    /// The configuration file, which the next start reads again.
+    pub config_file: Option<PathBuf>,
     /// The agent's tokens. It reports a problem if a join token is of another cluster.
     pub(super) token: Option<Arc<TokenSource>>,
     /// The interface or the subnet whose address the agent advertises. The options have only its present address.
     pub(super) advertise_interface: Option<String>,
     pub(super) reload_requests: ReloadRequests,
     pub(super) reload_refusals: ReloadRefusals,
-    /// Answers the searches of other agents with `--init`, until this one listens.
+    /// What an agent that has stopped in order to enter a cluster again waits for.
+    pub(super) waiting: watch::Sender<Option<String>>,
+    /// Answers the probes of other agents until this one listens.
     pub(super) init_responder: ResponderSlot,
 }
 
@@ -35,10 +40,12 @@ impl ProcessState {
             handlers: Handlers::new(config.handler.clone()),
             services: CheckedServices::new(config.service.clone()),
             tags: Changeable::new(Vec::from_iter(config.tags.clone())),
+            config_file: None,
             token: (!config.dev).then(|| Arc::clone(token)),
             advertise_interface: config.advertise_interface.clone(),
             reload_requests: ReloadRequests::default(),
             reload_refusals: ReloadRefusals::default(),
+            waiting: watch::Sender::default(),
             init_responder: ResponderSlot::default(),
         }
     }

@@ -29,8 +29,14 @@ pub(super) fn shift_clock(command: &mut Command, library: &Path, offset: &str) {
     command.env("FAKETIME_FORCE_MONOTONIC_FIX", "0").env("FAKETIME_DISABLE_SHM", "1");
 }
 
+/// Lets an agent read its clock from the file `clock`, which [`set_clock`] writes.
+pub(super) fn use_settable_clock(command: &mut Command, library: &Path, clock: &Path) {
+    shift_clock(command, library, "");
+    command.env_remove("FAKETIME").env("FAKETIME_TIMESTAMP_FILE", clock).env("FAKETIME_CACHE_DURATION", "1");
+}
+
 /// Sets the clock of the running agent `name`, such as `+100d`.
-fn set_clock(cluster: &OwnCluster, name: &str, offset: &str) {
+pub(super) fn set_clock(cluster: &OwnCluster, name: &str, offset: &str) {
     fs::write(cluster.path("clock"), offset).unwrap();
     fs::rename(cluster.path("clock"), cluster.path(&format!("{name}.clock"))).unwrap();
 }
@@ -45,8 +51,7 @@ fn survive(wrong: usize, offset: &str, duration: Duration) {
         wait_until("the voter has the signing key", || cluster.data(name).join("ca.key").exists().then_some(()));
         cluster.stop(name);
         cluster.restart_with(name, |command| {
-            shift_clock(command, &library, "");
-            command.env_remove("FAKETIME").env("FAKETIME_TIMESTAMP_FILE", &clock).env("FAKETIME_CACHE_DURATION", "1");
+            use_settable_clock(command, &library, &clock);
             command.args(API);
         });
     }

@@ -233,8 +233,9 @@ fn expired_authority_is_replaced_by_recovery() {
         later(&mut command);
         CommandOutput::run(&mut command)
     };
-    assert!(run(cluster.restarter("n1")).one_error(78).contains("delete ca.key and run `quorate recover`"));
-    fs::remove_file(data.join("ca.key")).unwrap();
+    assert!(run(cluster.restarter("n1")).one_error(78).contains("run `quorate recover`"));
+    let doctor = run(cluster.command(&["doctor", "--data", data.to_str().unwrap()])).out;
+    assert!(doctor.contains("the certificate authority has expired") && !doctor.contains("E0103"), "{doctor}");
     run(cluster.command(&["recover", "--confirm", &log_id, "--data", data.to_str().unwrap()])).ok();
     cluster.restart_with("n1", later);
     run(cluster.command(&["append", "after", "--timeout", "60s"])).ok();

@@ -14,5 +14,6 @@ mod light;
 mod namesakes;
 mod operate;
 mod renumbering;
+mod second_log;
 mod tags;
 mod templates;

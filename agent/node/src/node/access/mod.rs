@@ -112,6 +112,14 @@ impl Access {
         self.signing = Some(Signing::new(boot));
     }
 
+    pub(crate) fn set_cluster_tokens(&mut self, tokens: Vec<quorate_protocol::access::NewClusterToken>) {
+        if let Some(founding) = self.signing.as_mut().and_then(|signing| signing.founding.as_mut())
+            && !quorate_raft::mutant!(FoundingTokensStale)
+        {
+            founding.tokens = tokens;
+        }
+    }
+
     pub(crate) fn signing_keys_saved(&mut self, host: &Host, cx: &mut Context, now: Now, result: Result<(), String>) {
         if let Some(signing) = &mut self.signing {
             signing.on_saved(host, cx, now, result);

@@ -232,7 +232,11 @@ impl DiskUsage {
     }
 
     /// Returns a problem report for operators if the disk is nearly full.
-    pub(crate) fn problem(&self, options: &Options) -> Option<String> {
+    pub(crate) fn problem(&self, options: &Options, is_light: bool) -> Option<String> {
+        if self.is_low && is_light {
+            let need = "this light agent stores no records, but needs space to renew its certificate";
+            return Some(format!("{}; {need}: free space on that disk", self.shortage(options)));
+        }
         let high = units::bytes(self.high(options.disk_reserve_bytes));
         self.is_low.then(|| {
             format!(

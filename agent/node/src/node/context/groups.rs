@@ -131,6 +131,14 @@ impl Context {
         if self.is_outside_shard {
             return Some(not_applied(Code::Unavailable, "this agent's replica is being moved", "ask another agent"));
         }
+        if host.lifecycle.has_second_log {
+            let what = "this agent has created a second log beside that of its cluster";
+            return Some(not_applied(
+                Code::Unavailable,
+                what,
+                "ask another agent; `quorate status` here says what to do",
+            ));
+        }
         host.drained_failure()
     }
 

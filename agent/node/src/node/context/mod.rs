@@ -83,6 +83,8 @@ pub(crate) struct Context {
     pub(crate) view_received_at: Option<Mono>,
     /// Whether a peer has named a leader that this agent has yet to reach. Written by `links`.
     pub(crate) has_leader_hint: bool,
+    /// Whether this log exists beside the cluster's real one. Written by `second_log`.
+    pub(crate) is_second_log: bool,
     pub(crate) boots: Boots,
     /// Written by `namesakes`.
     pub(crate) applicants: Applicants,
@@ -276,7 +278,7 @@ impl Context {
     /// Returns whether this node may accept requests: it is an [established leader](Self::is_established_leader), and
     /// the log has reached [`LEVEL_MIN`]. Until then, requests wait or are retried.
     pub(crate) fn is_ready_leader(&self) -> bool {
-        self.is_established_leader() && (self.has_min_level() || mutant!(ServesBelowMinLevel))
+        self.is_established_leader() && !self.is_second_log && (self.has_min_level() || mutant!(ServesBelowMinLevel))
     }
 
     /// Returns whether this node is the leader and has applied the first entry of its term, so that its state is

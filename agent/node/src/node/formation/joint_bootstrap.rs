@@ -133,7 +133,7 @@ pub(super) fn possible_cluster(host: &Host, seeds: &Seeds) -> Option<String> {
     unanswered.find(|it| !it.is_silent && !mutant!(RefusalIsSilence)).map(|it| it.text)
 }
 
-fn present_agents(host: &Host) -> PresentAgents<'_> {
+pub(super) fn present_agents(host: &Host) -> PresentAgents<'_> {
     PresentAgents {
         me: host.me,
         name: &host.options.name,

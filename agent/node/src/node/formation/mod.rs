@@ -1,8 +1,8 @@
 //! Cluster formation: this agent bootstraps a log (alone or with others), joins an existing one, or resumes its own.
 //!
-//! An agent that is configured only to join never bootstraps. A bootstrapping agent with join addresses first looks for
-//! an existing cluster at those addresses. An agent that has seen an existing cluster never bootstraps a new one, even
-//! after a restart. The existing cluster may already have acknowledged records.
+//! An agent that is configured only to join never bootstraps. A bootstrapping agent with join addresses does so only
+//! after all of them have answered without a log. An agent that has seen an existing cluster never bootstraps a new
+//! one, even after a restart. The existing cluster may already have acknowledged records.
 
 mod joint_bootstrap;
 mod seeds;
@@ -16,12 +16,13 @@ use crate::node::host::Host;
 use joint_bootstrap::JointBootstrap;
 use quorate_protocol::diagnostics::{FormationDiagnostics, NOT_ADMITTED};
 use quorate_raft::{Mono, NodeId, Now, mutant};
-use seeds::Seeds;
+use seeds::{PresentAgents, Seeds};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a bootstrapping agent waits for an unresponsive DNS resolver. Common resolvers time out within this period.
-const RESOLVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an agent waits for a connection to its last known leader before it tries its join addresses again. All agents
+/// of a large cluster lose the leader together, and usually learn of the next one from their neighbours.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which an agent without a log re-evaluates why it is waiting.
 const WAIT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// An agent logs why it is waiting. This is the interval at which an unchanged reason is logged again. A changed reason
@@ -46,6 +47,8 @@ pub(crate) struct Formation {
     /// The last logged reason for waiting, and the time at which it was logged.
     last_wait_logged: Option<(String, Mono)>,
     next_wait_check: Mono,
+    /// Since when the last known leader has not been connected.
+    leader_missing_since: Option<Mono>,
 }
 
 /// An operator-facing explanation of why an agent without a leader is waiting.
@@ -83,6 +86,7 @@ impl Formation {
             bootstrap_at,
             searches_first,
             last_wait_logged: None,
+            leader_missing_since: None,
             next_wait_check: now.after(WAIT_CHECK_INTERVAL),
         }
     }
@@ -169,7 +173,23 @@ impl Formation {
         self.seeds.answered(seed, node);
     }
 
-    pub(crate) fn seed_failed(&mut self, cx: &mut Context, now: Now, seed: &str, why: &str, refusal: Option<String>) {
+    pub(crate) fn seed_waits(&mut self, seed: &str) {
+        self.seeds.waits(seed);
+    }
+
+    pub(crate) fn seed_failed(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        seed: &str,
+        why: &str,
+        refusal: Option<String>,
+    ) {
+        // An agent of this founder's own cluster would have proved the token, which ends the founding for good.
+        if host.is_provisional && !mutant!(StrangerNeverForgotten) {
+            self.seeds.forget_stranger(now.mono, seed);
+        }
         if let Some(text) = self.seeds.failed(now.mono, seed, why, refusal) {
             cx.note(Level::Warn, text);
         }
@@ -194,10 +214,6 @@ impl Formation {
             // If several bootstrapping agents see each other, the one with the lowest id bootstraps and the others join
             // it.
             let yields = host.peers.up().any(|p| p.founder && p.node < host.me);
-            // A join address whose DNS lookup is still pending may lead to an existing cluster, so wait for the lookup
-            // before bootstrapping.
-            let is_resolving =
-                self.searches_first && self.seeds.has_pending_lookup() && now.mono.since(at) < RESOLVER_TIMEOUT;
             // A refusal is an answer too. After a lost disk, the cluster holds this agent's name for a while.
             let is_refused = self.seeds.refusal().is_some();
             // An agent that is too old to connect cannot report its log either.
@@ -208,7 +224,7 @@ impl Formation {
                     Level::Info,
                     "an agent at a join address belongs to a cluster; joining it instead of bootstrapping one",
                 );
-            } else if now.mono >= at && !yields && !is_resolving && !is_refused && !may_have_log {
+            } else if now.mono >= at && !yields && !is_refused && !may_have_log && self.unanswered(host).is_empty() {
                 self.bootstrap_at = None;
                 cx.signal(ReplicaSignal::Bootstrap);
             }
@@ -216,6 +232,20 @@ impl Formation {
         self.dial_seeds(host, cx, now);
         self.log_wait_reason(host, cx, now);
         self.joint_bootstrap.tick(host, cx, now, &self.seeds);
+    }
+
+    /// Describes the join addresses that keep this agent from bootstrapping alone, because a log may exist behind them.
+    fn unanswered(&self, host: &Host) -> Vec<String> {
+        if !self.searches_first
+            || !self.seeds.has_join_addresses()
+            || !self.will_bootstrap()
+            || mutant!(BootstrapIgnoresSilence)
+        {
+            return Vec::new();
+        }
+        // A name may stand for any number of machines.
+        let present = PresentAgents { expect: usize::MAX, ..joint_bootstrap::present_agents(host) };
+        self.seeds.unanswered(&present).into_iter().map(|it| it.text).collect()
     }
 
     /// Dials the join addresses until there is a leader and all Raft group members are connected. One connection is not
@@ -228,7 +258,12 @@ impl Formation {
         }
         let configuration = cx.raft.configuration();
         let is_missing = configuration.members().into_iter().any(|m| m != host.me && !host.peers.is_up(m));
-        let has_leader = cx.followed_leader(host).is_some();
+        let leader = cx.followed_leader(host);
+        let is_leader_missing = leader.is_some_and(|leader| leader != host.me && !host.peers.is_up(leader));
+        self.leader_missing_since = is_leader_missing.then(|| self.leader_missing_since.unwrap_or(now.mono));
+        let timeout = LEADER_TIMEOUT + host.random_delay(host.dial_spread(), 0);
+        let is_lost = self.leader_missing_since.is_some_and(|since| now.mono.since(since) >= timeout);
+        let has_leader = leader.is_some() && (!is_lost || mutant!(LastLeaderDialledForEver));
         if has_leader && !is_missing && !host.peers.is_empty() {
             return;
         }
@@ -243,7 +278,8 @@ impl Formation {
     fn log_wait_reason(&mut self, host: &Host, cx: &mut Context, now: Now) {
         // An admitted agent may stay outside a full Raft group indefinitely.
         let is_admitted = !host.peers.is_empty() && cx.view.as_ref().is_some_and(|view| view.waiting.is_none());
-        if cx.log_id.is_some() || is_admitted || self.will_bootstrap() || now.mono < self.next_wait_check {
+        let is_searching = self.bootstrap_at.is_some_and(|at| now.mono < at);
+        if cx.log_id.is_some() || is_admitted || is_searching || now.mono < self.next_wait_check {
             return;
         }
         self.next_wait_check = now.mono.after(WAIT_CHECK_INTERVAL);
@@ -257,11 +293,12 @@ impl Formation {
         self.last_wait_logged = Some((text.clone(), now.mono));
         let hint = match host.options.formation.expect {
             _ if self.refusal(host, cx).is_some() || cx.view.is_some() || self.voted_proposal().is_some() => "",
+            _ if self.will_bootstrap() => "",
             _ if host.is_provisional => "; start the others with the same token, --expect and --join",
             0 if self.seeds.is_empty() || host.knows_of_cluster() => "",
             0 => "; to create a new cluster instead, start one agent with --bootstrap",
             _ => {
-                "; start the others with the same --expect and --join; to create a new cluster without them, start this agent with --bootstrap instead of --expect"
+                "; start the others with the same --expect and --join; to create a new cluster without them, start this agent with --bootstrap instead of --expect and --join"
             }
         };
         cx.note(Level::Info, format!("no log yet: {text}{hint}"));
@@ -295,11 +332,15 @@ impl Formation {
         }
         let text = if let Some(why) = cx.view.as_ref().and_then(|view| view.waiting.as_ref()) {
             format!("not in Raft yet: {}", quorate_protocol::limits::printable(why))
-        } else if let Some(why) = joint_bootstrap::possible_cluster(host, &self.seeds) {
-            format!("the agent founds no cluster while one may run at a join address: {why}")
+        } else if let Some(why) = self.possible_cluster(host) {
+            why
         } else if let Some(protocol_reason) = self.joint_bootstrap.protocol.status().waits {
             let self_only_hint = self.seeds.self_only_names(host.me);
             std::iter::once(protocol_reason).chain(self_only_hint).collect::<Vec<_>>().join("; ")
+        } else if let Some(first) = self.unanswered(host).first() {
+            format!(
+                "the agent creates no log while one may exist at a join address: {first}; start the other agents, or start this one once without --join"
+            )
         } else if self.will_bootstrap() {
             "the agent looks for members before it bootstraps a log".into()
         } else if self.seeds.is_empty() && !host.options.formation.bootstrap {
@@ -320,6 +361,7 @@ impl Formation {
 
     pub(crate) fn diagnostics(&self, host: &Host, cx: &Context) -> FormationDiagnostics {
         let waiting = cx.outside_view(host).and_then(|view| view.waiting.clone());
+        let possible_cluster = || self.possible_cluster(host).filter(|_| cx.log_id.is_none());
         let expect = u32::try_from(host.options.formation.expect).ok();
         FormationDiagnostics {
             bootstrap: host.options.formation.bootstrap,
@@ -330,7 +372,12 @@ impl Formation {
                 .chain(host.peers.up().map(|p| p.node).filter(|node| !cx.boots.is_light(*node)))
                 .map(|n| cx.name_of(host, n))
                 .collect(),
-            waiting: waiting.or_else(|| self.joint_bootstrap.protocol.status().waits),
+            waiting: waiting.or_else(possible_cluster).or_else(|| self.joint_bootstrap.protocol.status().waits),
         }
+    }
+
+    fn possible_cluster(&self, host: &Host) -> Option<String> {
+        let why = joint_bootstrap::possible_cluster(host, &self.seeds)?;
+        Some(format!("the agent founds no cluster while one may run at a join address: {why}"))
     }
 }

@@ -20,6 +20,8 @@ use std::time::Duration;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Minimum interval between two log lines with the same failure reason.
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+/// A rejection that anyone could have sent counts until the address has been silent for this long.
+const STRANGER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of concurrent dials. A name may resolve to hundreds of agents, and reaching one is enough to discover
 /// the rest.
 const CONCURRENT_DIALS_MAX: usize = 16;
@@ -91,6 +93,8 @@ struct SeedAddress {
     refusal: Option<(Mono, String)>,
     /// Whether the agent at this address was rejected as too old. It may belong to a cluster.
     has_old_agent: bool,
+    /// Whether the last attempt has found a machine that waits for its first certificate.
+    is_waiting: bool,
     /// The id and name of the node that was last seen at this address before this agent restarted.
     last_seen: Option<(NodeId, String)>,
 }
@@ -218,6 +222,7 @@ impl Seeds {
         let label = self.label(addr);
         let entry = self.addresses.get_mut(&addr)?;
         entry.retry.ended();
+        entry.is_waiting = false;
         // A timeout does not clear an earlier rejection. Only a successful response does.
         entry.has_old_agent |= refusal.is_none() && Denied::word_of(why) == Some("level");
         entry.refusal = refusal.map(|why| (now, why)).or(entry.refusal.take());
@@ -230,7 +235,28 @@ impl Seeds {
             entry.node = Some(node);
             entry.refusal = None;
             entry.has_old_agent = false;
+            entry.is_waiting = false;
             entry.retry = RetryState { next: entry.retry.next, ..RetryState::from(Mono(0)) };
+        }
+    }
+
+    /// Returns whether any address was configured, as opposed to remembered from an earlier run.
+    pub(crate) fn has_join_addresses(&self) -> bool {
+        !self.names.is_empty() || self.addresses.values().any(|entry| entry.is_configured)
+    }
+
+    /// Records that the machine at `seed` waits for its first certificate.
+    pub(crate) fn waits(&mut self, seed: &str) {
+        if let Some(entry) = seed.parse().ok().and_then(|addr| self.addresses.get_mut(&addr)) {
+            entry.retry.ended();
+            (entry.is_waiting, entry.refusal) = (true, None);
+        }
+    }
+
+    /// Forgets the rejection at `seed`, if the attempts since then have been unanswered for long enough.
+    pub(crate) fn forget_stranger(&mut self, now: Mono, seed: &str) {
+        if let Some(entry) = seed.parse().ok().and_then(|addr| self.addresses.get_mut(&addr)) {
+            entry.refusal.take_if(|(at, _)| now.since(*at) >= STRANGER_TIMEOUT);
         }
     }
 
@@ -300,6 +326,7 @@ impl SeedAddress {
             node: None,
             refusal: None,
             has_old_agent: false,
+            is_waiting: false,
             last_seen: None,
         }
     }

@@ -78,14 +78,23 @@ impl Group<'_> {
         is_disconnected || self.unresponsive_for(node).is_some()
     }
 
-    /// Returns the voters that this member cannot reach. A follower knows only whether it is connected to them.
+    /// Returns the voters that this member cannot reach, or only with heavy packet loss. Apart from that, a follower
+    /// knows only whether it is connected to them.
     pub(crate) fn unreachable_voters(&self) -> BTreeSet<NodeId> {
         let configuration = self.raft.configuration();
         let is_unreachable = |v: &NodeId| match self.raft.is_leader() {
+            _ if self.host.peers.heavy_loss(*v).is_some() => true,
             true => self.is_unreachable(*v),
             false => *v != self.host.me && !self.host.peers.is_up(*v),
         };
         configuration.voters.union(&configuration.outgoing).copied().filter(is_unreachable).collect()
+    }
+
+    /// Returns whether this agent loses many packets to most other voters, and to more than one. The fault is then its own.
+    pub(crate) fn is_own_network_lossy(&self) -> bool {
+        let voters = &self.raft.configuration().voters;
+        let lossy = voters.iter().filter(|voter| self.host.peers.heavy_loss(**voter).is_some()).count();
+        lossy >= 2 && lossy > voters.len() / 2
     }
 
     /// Returns whether `node` has responded within an election timeout.

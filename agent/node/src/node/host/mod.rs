@@ -5,6 +5,7 @@ mod gossip;
 mod last_known;
 mod liveness;
 mod members;
+mod packet_loss;
 mod peers;
 mod shard_directory;
 
@@ -73,6 +74,8 @@ pub(crate) struct Lifecycle {
     pub(crate) is_stopping: bool,
     /// Whether this agent is drained and sends its clients to other agents.
     pub(crate) is_drained: bool,
+    /// Whether the main log exists beside the cluster's real one, so that no log serves clients.
+    pub(crate) has_second_log: bool,
     /// Whether this agent was removed from the cluster and its peers have been notified. If so, this agent makes no
     /// more connections.
     pub(crate) is_shut_out: bool,

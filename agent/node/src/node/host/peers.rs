@@ -1,9 +1,10 @@
 //! The connected agents with their authenticated identities. For each disconnected agent, the time at which it was last
 //! connected.
 
+use super::packet_loss::PacketLoss;
 use crate::node::io::Peer;
 use quorate_protocol::access::CredentialId;
-use quorate_raft::{Mono, NodeId};
+use quorate_raft::{Mono, NodeId, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ pub(crate) struct Peers {
     keys: BTreeMap<NodeId, CredentialId>,
     /// The shortest round trips to the connected agents.
     round_trips: BTreeMap<NodeId, Duration>,
+    /// The loss of the packets to the connected agents.
+    losses: BTreeMap<NodeId, PacketLoss>,
     /// When each agent was last disconnected, and the feature level that it supported then.
     last_up: BTreeMap<NodeId, (Mono, u32)>,
     /// The connected agents that have voted to bootstrap a different log.
@@ -49,6 +52,17 @@ impl Peers {
         if self.is_up(node) {
             self.round_trips.insert(node, round_trip);
         }
+    }
+
+    /// Counts the sent and the lost packets of one second. Returns whether the link to `node` has become lossy or has
+    /// recovered.
+    pub(crate) fn count_packets(&mut self, node: NodeId, packets: (u64, u64)) -> bool {
+        self.is_up(node) && !mutant!(PacketLossIgnored) && self.losses.entry(node).or_default().count(packets)
+    }
+
+    /// Returns the share of the packets to `node` that are lost, in percent, if that makes the link count as broken.
+    pub(crate) fn heavy_loss(&self, node: NodeId) -> Option<u64> {
+        self.losses.get(&node)?.percent()
     }
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
@@ -104,6 +118,7 @@ impl Peers {
         self.configured.remove(&node);
         self.keys.remove(&node);
         self.round_trips.remove(&node);
+        self.losses.remove(&node);
         self.up_since.remove(&node);
         let Some(peer) = self.up.remove(&node) else { return false };
         self.last_up.insert(node, (now, peer.supports));

@@ -36,6 +36,8 @@ pub struct Published {
     pub stopping: bool,
     /// Whether this node is drained, so that its readers must move to another agent.
     pub drained: bool,
+    /// Whether it is `drained` because its main log exists beside the cluster's real one.
+    pub is_second_log: bool,
     /// The maximum size of a record value, in bytes. It is zero until the node's first tick.
     pub record_bytes_max: usize,
     /// The time in seconds at which the filter was computed, and the filter itself. The filter selects the records that

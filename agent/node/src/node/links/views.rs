@@ -8,6 +8,7 @@ use crate::node::context::{Context, ReplicaSignal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level};
 use crate::node::message::{PeerMessage, View};
+use crate::node::second_log;
 use quorate_protocol::levels::LEVEL_MIN;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,11 +97,9 @@ impl Views {
         for (_, node, sent) in due {
             let (_, waiting, departed, removed) = sent.content.clone();
             let forgotten = sent.count.checked_rem(parts.len()).map_or_else(Vec::new, |part| parts[part].to_vec());
-            cx.send(
-                node,
-                Class::Peer,
-                PeerMessage::View(View { waiting, departed, removed, forgotten, ..self.common.clone() }),
-            );
+            let name_votes = self.common.level.is_some() && second_log::has_name_of_voter(host, cx, node);
+            let view = View { waiting, departed, removed, forgotten, name_votes, ..self.common.clone() };
+            cx.send(node, Class::Peer, PeerMessage::View(view));
             self.last_sent.insert(node, sent);
         }
     }
@@ -122,6 +121,9 @@ impl Views {
             .is_none_or(|old| view.term >= old.term || !old.leader.is_some_and(|it| host.peers.is_up(it)));
         let is_ours = cx.followed_log_id(host).is_none_or(|id| id == view.log_id);
         let is_of_group = view.voters.contains(&node);
+        if view.name_votes && !is_ours && is_of_group {
+            second_log::on_name_votes(host, cx, now, node, view.log_id);
+        }
         let was_departed = cx.view.as_ref().is_some_and(|old| old.departed);
         let is_departed =
             view.departed && is_ours && view.term >= cx.raft.term().0 && self.trusts_departure_report(host, cx, node);

@@ -99,6 +99,7 @@ impl Replica {
             applied: Applied::default(),
             view: None,
             has_leader_hint: false,
+            is_second_log: false,
             view_received_at: None,
             boots: Boots::default(),
             applicants: Default::default(),

@@ -70,7 +70,9 @@ impl Replica {
             RequestKind::Workers { request, .. } => to_leader(LeaderRequest::Workers(request)),
             RequestKind::Transfer { to, .. } => to_leader(LeaderRequest::Transfer { to }),
             RequestKind::Keys { request, .. } => self.request_keys(host, now, operator, request),
-            RequestKind::Barrier | RequestKind::Await { .. } if host.lifecycle.is_drained || is_outside => {
+            RequestKind::Barrier | RequestKind::Await { .. }
+                if self.cx.refusal_for_clients(host).is_some() || is_outside =>
+            {
                 let failure =
                     self.cx.refusal_for_clients(host).map(|failure| Failure { effect: Effect::None, ..failure });
                 failure.into_iter().for_each(|failure| self.cx.reply(id, Err(failure)));

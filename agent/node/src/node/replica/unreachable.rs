@@ -130,6 +130,11 @@ impl UnreachableVoters {
         self.reports.get(&node).into_iter().flat_map(|report| report.voters.iter().copied())
     }
 
+    /// Returns whether the follower `node` reports `voter`. If that is the recipient, the link is lossy and not down.
+    pub(crate) fn follower_reports(&self, node: NodeId, voter: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|report| !report.is_from_leader && report.voters.contains(&voter))
+    }
+
     /// Returns whether the current leader cannot reach `voter`, as far as this agent knows.
     pub(crate) fn contains(&self, group: &Group<'_>, voter: NodeId) -> bool {
         if group.raft.is_leader() {

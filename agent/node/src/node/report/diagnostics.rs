@@ -55,6 +55,7 @@ pub(crate) fn diagnostics(
     let problems = problems.into_iter().zip(codes).chain(near_limit).map(problem).chain(too_large(live));
     let problems = problems.chain(super::signing_key::problems(parts));
     let own = AgentDiagnostics {
+        is_light: host.is_light,
         cluster: String::new(),
         name: host.options.name.clone(),
         node: host.me.get(),

@@ -12,6 +12,7 @@ use crate::node::replica::Replica;
 use crate::node::replica::leadership::Leadership;
 use crate::node::replica::log::Log;
 use crate::node::replica::tolerance::Tolerance;
+use crate::node::second_log;
 use quorate_membership::{HEALTH_MAX, State};
 use quorate_protocol::api::log_id;
 use quorate_protocol::diagnosis::Cause;
@@ -63,6 +64,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         if (cx.log_id.is_some() || cx.view.is_some()) && cx.leader(host).is_none() {
             problems.push(coded(leaderless(host, cx, links, now)));
         }
+        problems.extend(lossy_links(&group, &voters));
         problems.extend(voter_problems(&group, tolerance, &voters));
     }
     if cx.raft.is_leader() {
@@ -70,6 +72,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         problems.extend(log.stalled_copies.problems(&group).into_iter().map(with_cause(Cause::CopyStalled)));
     }
     problems.extend(zone_problem(&group, &voters).map(|text| (None, text)));
+    problems.extend(cx.is_second_log.then(|| (Some(Cause::TwoHistories), second_log::PROBLEM.to_owned())));
     problems.extend(other_logs(host, cx, &voters).into_iter().map(with_cause(Cause::TwoHistories)));
     let rejected = links.rejected_peers.problems(host, cx, now);
     let rejected = rejected.into_iter().map(|(keyword, text)| (keyword.and_then(Cause::of_refusal), text));
@@ -92,7 +95,7 @@ fn replica_problems(host: &Host, cx: &Context, (log, leadership): (&Log, &Leader
     problems.extend(log.checkpoints.problems().map(with_cause(Cause::CheckpointTrouble)));
     problems.extend(leadership.fitness.problems(host, cx, now).into_iter().map(coded));
     problems.extend(leadership.handovers.problem(now.mono).map(with_cause(Cause::HandoverChurn)));
-    problems.extend(cx.disk.problem(&host.options).map(with_cause(Cause::DiskFull)));
+    problems.extend(cx.disk.problem(&host.options, host.is_light).map(with_cause(Cause::DiskFull)));
     problems
 }
 
@@ -182,13 +185,27 @@ fn are_light_agents_vanishing(host: &Host, now: Now) -> bool {
     })
 }
 
+/// Describes this agent's links to voters on which it loses many packets.
+fn lossy_links(group: &Group<'_>, voters: &BTreeSet<NodeId>) -> Vec<Problem> {
+    let describe = |voter: &NodeId| {
+        let (percent, link) = (group.host.peers.heavy_loss(*voter)?, group.name_link([group.host.me, *voter]));
+        let text = format!("the link between {link} loses about {percent} % of its packets: check the network of both");
+        Some(with_cause(Cause::LinkBroken)(text))
+    };
+    voters.iter().filter_map(describe).collect()
+}
+
 /// Describes the voters that are down or cut off from the leader, and the broken links between the others.
 fn voter_problems(group: &Group<'_>, tolerance: &Tolerance, voters: &BTreeSet<NodeId>) -> Vec<Problem> {
     let has_leader = group.leader(group.host).is_some();
     let follows = |end: &NodeId| has_leader && voters.contains(end) && !tolerance.unreachable.contains(group, *end);
-    let links = group.down_links().broken.into_iter().filter(|link| link.iter().all(follows)).map(|link| {
+    let host = group.host;
+    let is_own_lossy =
+        |link: &[NodeId; 2]| link.contains(&host.me) && link.iter().any(|end| host.peers.heavy_loss(*end).is_some());
+    let broken = group.down_links().broken.into_iter();
+    let links = broken.filter(|link| link.iter().all(follows) && !is_own_lossy(link)).map(|link| {
         with_cause(Cause::LinkBroken)(format!(
-            "voters {} cannot reach each other, so neither can elect the other: check the network between the two",
+            "voters {} cannot reach each other, so neither can elect the other: check the network between the two, also for lost packets",
             group.name_link(link)
         ))
     });
@@ -304,7 +321,7 @@ fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<NodeId>) -> Vec<Strin
     let is_awaited = our_agents.is_empty() && cx.log_id.is_none();
     let our_agents = if is_awaited { "only the id given to --rejoin".to_owned() } else { join_names(our_agents) };
     // Only a leader that has applied its log knows that it is empty.
-    let is_empty = cx.is_ready_leader() && cx.is_applied() && cx.state.log.next_offset() == 0;
+    let is_empty = cx.is_established_leader() && cx.is_applied() && cx.state.log.next_offset() == 0;
     let advice = if is_empty && host.shards.content().topics.is_empty() {
         format!(
             "the first has no records: to join the second, stop {our_agents}, move the data directory away on each of these machines, and start them with --join"

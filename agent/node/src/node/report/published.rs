@@ -79,7 +79,8 @@ impl Publisher {
             next.record_bytes_max = cx.record_bytes_max;
             next.stopping = host.lifecycle.is_leaving || host.lifecycle.is_stopping;
             next.is_short = cx.disk.is_low();
-            next.drained = host.lifecycle.is_drained || cx.is_outside_shard;
+            next.is_second_log = host.lifecycle.has_second_log;
+            next.drained = host.lifecycle.is_drained || cx.is_outside_shard || next.is_second_log;
             next.replicas = replicas(host, cx).into();
             next.lost = log.repair.lost();
         }

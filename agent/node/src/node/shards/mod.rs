@@ -319,6 +319,11 @@ impl Shards {
             .connection_changed(host, now, (node, false), |shard| shard.replica.handle_peer_up(host, now, node));
     }
 
+    /// Wakes the replicas that depend on `node`, because its link has become lossy or has recovered.
+    pub(super) fn link_changed(&mut self, host: &Host, now: Now, node: NodeId) {
+        self.replicas.connection_changed(host, now, (node, true), |shard| shard.replica.cx.request_tick(now));
+    }
+
     pub(super) fn peer_down(&mut self, host: &mut Host, now: Now, node: NodeId) {
         host.shards.remove_report(node, |node| host.members.state_of(node).is_some());
         (self.routes_due, self.has_changed) = (Mono(0), true);

@@ -54,7 +54,9 @@ impl World {
 
     pub(in crate::sim) fn plug_in(&mut self, machine: usize) {
         self.network.unplugged.remove(&machine);
-        self.network.cut.retain(|(from, to)| *from != machine && *to != machine);
+        let unplugged = &self.network.unplugged;
+        let stays_cut = |ends: [usize; 2]| !ends.contains(&machine) || ends.iter().any(|end| unplugged.contains(end));
+        self.network.cut.retain(|(from, to)| stays_cut([*from, *to]));
         self.unstall();
     }
 

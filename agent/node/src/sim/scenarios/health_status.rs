@@ -112,7 +112,14 @@ fn voter_cut_off_from_leader_is_a_problem_on_every_agent() {
         }
         w.run_to(w.at + 6 * SECOND);
         let others: Vec<usize> = (0..5).filter(|agent| *agent != cut_off).collect();
-        w.assert_reports_voter(&others, LogName::Main, cut_off, 0);
+        let voter = format!("voter {}", w.machines[cut_off].name);
+        others.iter().for_each(|agent| w.assert_problems_contain(*agent, &[&voter]));
+        assert!(others.iter().all(|agent| w.status(*agent).is_some_and(|s| !s.healthy && s.tolerates == 0)));
+        w.wait_for("the third voter leads", 20 * SECOND, |w| {
+            w.leader().is_some_and(|it| it != leader && it != cut_off)
+        });
+        w.run_to(w.at + 15 * SECOND);
+        (0..5).for_each(|agent| w.assert_problems_contain(agent, &["cannot reach each other"]));
         w.act(&Action::Heal);
         w.wait_for("all are healthy again", 30 * SECOND, |w| {
             (0..5).all(|agent| w.status(agent).is_some_and(|s| s.healthy && s.tolerates == 1))

@@ -4,6 +4,7 @@
 mod access_requests;
 mod addresses;
 mod appends;
+mod booting;
 mod bootstrap_expect;
 mod catch_up;
 mod checkpoints;
@@ -78,14 +79,9 @@ fn plan(agents: usize) -> Plan {
         .map(|at| AgentPlan {
             start_us: at as u64 * 10 * MS,
             bootstrap: at == 0,
-            expect: 0,
             join: if at == 0 { vec![] } else { vec![0] },
-            wall_us: 0,
             pace: NOMINAL_RATE,
-            name: None,
-            foreign: false,
-            zone: None,
-            old: false,
+            ..AgentPlan::default()
         })
         .collect();
     let (script, consumers, steps) = (Vec::new(), Vec::new(), Vec::new());

@@ -51,6 +51,7 @@ pub(in crate::diagnosis) const LinkBroken: Page = Page {
     detection: "Either this agent gets no answer when it connects, while another agent is connected with the member or gossip says that it is alive. Or the two are connected and small packets arrive, but Raft has had no answer for five seconds. The leader reports such a voter to all agents, whatever gossip says. Two other voters are reported once they have had no connection with each other for seven seconds.",
     steps: &[
         "Allow UDP between the ports of both agents in every firewall.",
+        "If the link loses packets, `ping -c 100 -i 0.2 HOST` from several machines shows which end is at fault. A link counts as broken from about a fifth of its packets.",
         "Check that large packets arrive: `ping -M do -s 1224 HOST`. Handshakes and large entries need packets of 1,200 bytes and more.",
         "Check that each agent advertises an address that the other can reach: `quorate members`.",
     ],

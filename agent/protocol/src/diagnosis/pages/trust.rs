@@ -65,10 +65,11 @@ pub(in crate::diagnosis) const CertificateExpired: Page = Page {
     meaning: "A certificate has expired. Agents accept only connections with a valid certificate, and close a connection when its certificate expires. So the agent runs, but is cut off from the cluster.",
     detection: "The certificate ended before the current time of its machine, or the other side refused it as `expired`. The logs of both agents say which one refused.",
     steps: &[
-        "In a cluster with its own authority, the agent renews its certificate once it reaches a leader: see E0182, and skip the other steps.",
+        "In a cluster with its own authority, the agent renews its certificate once it reaches a leader: see E0182.",
         "With certificate files, run `quorate certs renew NAME --out PKI` on the machine that keeps the authority. It makes a new certificate and a new key for the same name.",
         "Copy the files in `PKI/NAME` over the old ones on the agent's machine, and send SIGHUP to the agent (`systemctl reload quorate`). No restart is needed.",
-        "If the authority itself has expired, run `quorate certs renew --authority --out PKI`. Copy `PKI/ca.pem` over `ca.pem` on all machines, and send SIGHUP. Certificates that it issued stay valid.",
+        "If the cluster's own authority has expired, stop all agents, and run `quorate recover` on one voter. That creates a new authority, and the other agents and the clients join again.",
+        "If an outside authority has expired, run `quorate certs renew --authority --out PKI`. Copy `PKI/ca.pem` over `ca.pem` on all machines, and send SIGHUP. Certificates that it issued stay valid.",
     ],
     avoid: "Do not set the clock back: that breaks other programs, and the time of the log does not go back.",
 };
@@ -81,7 +82,7 @@ pub(in crate::diagnosis) const CertificateNotYetValid: Page = Page {
         "Correct the wrong clock, and keep it right with NTP.",
         "If both clocks are right, the machine that issued the certificate had a wrong clock. Correct it, and issue the certificate again.",
         "With an own authority, correcting the clock is enough: an agent replaces its certificate after a minute, and a command replaces that of a client. A token keeps the expiry that the wrong clock gave it, and a client that renewed twice under a clock that was behind may need a new token.",
-        "If --init ran while the clock was more than a day ahead, the authority itself is not valid yet. Wait until it is, or create the cluster again.",
+        "If 0.1.5 or earlier created the cluster while the clock was more than a day ahead, the authority itself is not valid yet. Wait until it is, or create the cluster again.",
     ],
     avoid: "Do not issue certificates on a machine whose clock you have not checked.",
 };

@@ -92,8 +92,8 @@ pub(in crate::diagnosis) const KeysNearLimit: Page = Page {
 };
 
 pub(in crate::diagnosis) const FileDeleted: Page = Page {
-    meaning: "Another program has deleted a file that the running agent needs. The agent still had it open, and copies it back. A file that it did not have open is repaired from the other members instead (E0123).",
-    detection: "The agent checks the files of its logs every 15 s. It reports a file for 25 s after restoring it, and for as long as it cannot.",
+    meaning: "Another program has deleted a file that the running agent needs. If the agent still had it open, it copies it back. Another file of a log is repaired from the other members (E0123). The agent cannot restore a file that you have provided, such as its configuration.",
+    detection: "The agent checks the files of its logs every 15 s, and the other files that its next start needs every 5 s. It reports a file for 25 s after restoring it, and for as long as it cannot.",
     steps: &[
         "Find what deletes the files, such as a clean-up job or systemd-tmpfiles, and exclude the data directory from it.",
         "If the file cannot be restored, correct the reason that the agent names, such as a full disk. It retries by itself.",

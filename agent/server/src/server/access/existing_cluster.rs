@@ -5,7 +5,7 @@
 
 use crate::config::{Config, ConfigError};
 use crate::server::error::Error;
-use crate::server::init_probe::{self, Responder, ResponderSlot, SearchId};
+use crate::server::init_probe::{self, Kind, Responder, ResponderSlot, SearchId};
 use crate::server::network::{check_bindable, resolve_advertised};
 use bytes::Bytes;
 use quorate_certs::{JoinToken, Joiner, KeyHash};
@@ -55,7 +55,7 @@ pub(super) async fn refuse(config: &Config, slot: &ResponderSlot) -> Result<(), 
     check_bindable(config.bind)?;
     let own = own_addresses(config.bind, resolve_advertised(config.advertise.as_deref())?);
     let joiner = Joiner::with_token(&JoinToken::generate(KeyHash::from_bytes([0; 32]))?)?;
-    let id = SearchId::random().map_err(|source| Error::System { what: "random bytes", source })?;
+    let id = SearchId::random(Kind::Searching).map_err(|source| Error::System { what: "random bytes", source })?;
     let responder = respond(config.bind, id)?;
     let seconds = SEARCH_TIME.as_secs();
     log::info!("--init: looking for an existing cluster at the other --join addresses for up to {seconds} s");
@@ -213,7 +213,7 @@ mod tests {
                 result => break result.map(|()| bind).unwrap(),
             }
         };
-        let probe = SearchId::random().unwrap().probe(addr, RETRY_INTERVAL);
+        let probe = SearchId::random(Kind::Searching).unwrap().probe(addr, RETRY_INTERVAL);
         tokio::time::timeout(Duration::from_mins(1), probe).await.unwrap().unwrap();
         slot.release_port();
         assert!(!slot.has_port());

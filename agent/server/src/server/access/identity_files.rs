@@ -11,9 +11,12 @@ use quorate_protocol::log;
 use quorate_protocol::wire::enrol::{Applicant, NAMESAKE_PHRASE};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+/// How long one start attempt asks the cluster. The caller logs the reason, and tries again.
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const AUTHORITY_EXPIRED_HINT: &str =
-    "check the clock; if it is right, delete ca.key and run `quorate recover`, which creates a new authority";
+    "check the clock; if it is right, run `quorate recover`, which creates a new authority";
 
 pub(super) fn lock_identity(data: &Path, certs: &Path) -> Result<IdentityDir, Error> {
     IdentityDir::try_lock(certs)?.ok_or_else(|| Error::InUse { path: data.into() })

@@ -3,9 +3,10 @@
 //! A renewal needs a leader, and an election needs valid certificates. So a holder of the signing key whose certificate
 //! expires, or is not valid yet, signs another one for its present key, and renews that as soon as there is a leader.
 
-use super::cluster_token::{self, main_log_id};
+use super::cluster_token;
 use super::rotation_schedule::RotationSchedule;
 use super::signing_key;
+use super::situation::main_log_id;
 use crate::config::token::TokenSource;
 use crate::server::data_dir::archive::INIT;
 use crate::server::data_dir::{files, gossip_state};
@@ -152,8 +153,9 @@ impl Renewal {
             let sign = move || sign_own_certificate(&data, (&dir, &certs), &identity, table.as_ref());
             match tokio::task::spawn_blocking(sign).await.map_err(|error| error.to_string())? {
                 Ok(signed) => signed.into_iter().for_each(|signed| self.adopt(signed, true)),
-                // The clock shows a time before the authority was created.
-                Err(Error::Certs(error @ CertsError::NotYetValid { .. })) => return Err(error.to_string()),
+                Err(Error::Certs(error @ (CertsError::NotYetValid { .. } | CertsError::ClockNotSet { .. }))) => {
+                    return Err(error.to_string());
+                }
                 Err(error) => log::warn!("the agent cannot sign its own certificate: {error}"),
             }
         }

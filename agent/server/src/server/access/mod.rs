@@ -2,6 +2,7 @@
 
 pub(super) mod cluster_token;
 pub(super) mod enrolment;
+pub(super) mod entry;
 mod existing_cluster;
 pub(super) mod identity;
 mod identity_files;
@@ -11,6 +12,7 @@ pub(super) mod rights;
 mod rotation_schedule;
 pub(super) mod signer;
 pub(super) mod signing_key;
+mod situation;
 
 use super::data_dir::access_file;
 use super::disk::Disk;

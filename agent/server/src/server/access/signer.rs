@@ -34,10 +34,14 @@ pub(in crate::server) fn founding(
 ) -> Result<SigningBoot, String> {
     let provisional = ProvisionalAuthority::of(token).map_err(text)?;
     let authority = row_of(provisional.certificate(), Authority::PROVISIONAL_GENERATION, Vec::new())?;
-    let tokens = tokens.iter().map(|it| NewClusterToken { id: id(it.key_hash()), is_light: it.is_light() }).collect();
-    let founding = Some(Founding { authority, cert_ttl_secs: cert_ttl.as_secs(), tokens });
+    let founding = Some(Founding { authority, cert_ttl_secs: cert_ttl.as_secs(), tokens: cluster_tokens(tokens) });
     let signer = Arc::new(CertSigner { cluster: token.cluster(), provisional: Some(provisional) });
     Ok(SigningBoot { signer, founding, ..boot })
+}
+
+/// Returns `tokens` as the access table lists them.
+pub(super) fn cluster_tokens(tokens: &[ClusterToken]) -> Vec<NewClusterToken> {
+    tokens.iter().map(|it| NewClusterToken { id: id(it.key_hash()), is_light: it.is_light() }).collect()
 }
 
 /// Reads the intact signing keys of a running agent from the directory `data`.

@@ -41,6 +41,8 @@ pub(super) const STARTS: &str = "starts";
 pub(super) const PEER_STARTS: &str = "peer-starts";
 /// File that marks this node as a second machine with a member's name.
 pub(super) const NAMESAKE: &str = "namesake";
+/// File with the id of a log that `--bootstrap` has created beside the cluster's.
+pub(super) const SECOND_LOG: &str = "second-log";
 /// File with this node's durable promises in the bootstrap protocol.
 pub const FORMATION: &str = "formation";
 /// File with the services that were added, or put into maintenance, at run time.
@@ -192,8 +194,11 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let small = [INIT, JOINING, FORMATION, PEERS, TAGS, SERVICES, API_CERTIFICATE, QUIC_KEY, NODE_KEY_COPY, NODE_KEY];
     // The cluster's own authority revokes the certificate of an agent that leaves. Any other stays valid.
     let is_revoked = Identity::load_for_renewal(&path.join(IDENTITY)).is_ok_and(|own| own.renews_at().is_some());
-    for name in
-        logs.into_iter().chain([STARTS, PEER_STARTS, NAMESAKE]).chain(small).chain(is_revoked.then_some(IDENTITY))
+    for name in logs
+        .into_iter()
+        .chain([STARTS, PEER_STARTS, NAMESAKE, SECOND_LOG])
+        .chain(small)
+        .chain(is_revoked.then_some(IDENTITY))
     {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {

@@ -1,9 +1,9 @@
-//! The files by which agents recognize copies of data directories, and namesakes. All are checksummed JSON.
+//! The files by which agents recognize copies of data directories, namesakes and second logs. All are checksummed JSON.
 //!
 //! None is required. A file that is lost, damaged or out of date weakens the check, but refuses no directory that was
 //! never copied.
 
-use super::archive::{NAMESAKE, PEER_STARTS, STARTS};
+use super::archive::{NAMESAKE, PEER_STARTS, SECOND_LOG, STARTS};
 use super::checksummed_json::ChecksummedFile;
 use quorate_node::node::{KnownStarts, Start, Starts, StoredLineage};
 use quorate_protocol::log;
@@ -23,7 +23,12 @@ struct Namesake {
 pub(in crate::server) fn begin(dir: &Path, node: NodeId, name: &str, current: Start) -> StoredLineage {
     let starts = Starts::begin(read(dir, STARTS), node, current);
     write_starts(dir, &starts);
-    StoredLineage { starts: Some(starts), known: read(dir, PEER_STARTS), is_namesake: is_namesake(dir, node, name) }
+    StoredLineage {
+        starts: Some(starts),
+        known: read(dir, PEER_STARTS),
+        is_namesake: is_namesake(dir, node, name),
+        second_log: read(dir, SECOND_LOG),
+    }
 }
 
 pub(in crate::server) fn write_starts(dir: &Path, starts: &Starts) {
@@ -40,6 +45,10 @@ pub(in crate::server) fn is_namesake(dir: &Path, node: NodeId, name: &str) -> bo
 
 pub(in crate::server) fn write_namesake(dir: &Path, node: NodeId, name: &str) {
     write(dir, NAMESAKE, &Namesake { node, name: name.into() });
+}
+
+pub(in crate::server) fn write_second_log(dir: &Path, log_id: [u8; 16]) {
+    write(dir, SECOND_LOG, &log_id);
 }
 
 fn read<T: DeserializeOwned + Default>(dir: &Path, file: &'static str) -> T {

@@ -14,6 +14,7 @@
 //! DATA/starts           this directory's starts, by which peers distinguish it from its copies
 //! DATA/peer-starts      the starts of other nodes that this agent has admitted, refused or seen registered
 //! DATA/namesake         present if this node has run beside another holder of its name
+//! DATA/second-log       present if the log was bootstrapped beside the cluster's, and serves no clients
 //! DATA/log/             the write-ahead log
 //! DATA/checkpoints/     two state machine checkpoints; a cache that saves replaying the log at startup
 //! DATA/catalog          the catalog of topics and shards, once topics are enabled; `catalog.copy` is a second copy

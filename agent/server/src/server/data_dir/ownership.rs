@@ -6,7 +6,7 @@
 use super::archive::{
     CATALOG, CATALOG_COPY, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, IDENTITY, INIT, JOINING, LEFT, LOCK, LOG,
     LOG_RESET_STAGING, NAMESAKE, NODE_KEY, NODE_KEY_COPY, PEER_STARTS, QUIC_KEY, RECOVERED, RECOVERING, RESTORING,
-    SHARDS, STARTS, STREAMS,
+    SECOND_LOG, SHARDS, STARTS, STREAMS,
 };
 use super::gossip_state::{PEERS, TAGS};
 use crate::server::error::Error;
@@ -17,7 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Names that an agent creates in its data directory, plus `lost+found` of a fresh file system.
-const AGENT_FILES: [&str; 27] = [
+const AGENT_FILES: [&str; 28] = [
     LOCK,
     NODE_KEY,
     NODE_KEY_COPY,
@@ -27,6 +27,7 @@ const AGENT_FILES: [&str; 27] = [
     STARTS,
     PEER_STARTS,
     NAMESAKE,
+    SECOND_LOG,
     TAGS,
     LOG,
     CHECKPOINTS,

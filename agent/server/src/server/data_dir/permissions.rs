@@ -6,7 +6,7 @@
 
 use super::archive::{
     API_CERTIFICATE, CATALOG, CATALOG_COPY, CHECKPOINTS, FORMATION, LOG, NAMESAKE, NODE_KEY, NODE_KEY_COPY,
-    PEER_STARTS, QUIC_KEY, SERVICES, SHARDS, SIGNING_KEY, STARTS, STREAMS,
+    PEER_STARTS, QUIC_KEY, SECOND_LOG, SERVICES, SHARDS, SIGNING_KEY, STARTS, STREAMS,
 };
 use super::files::{at, read, write};
 use super::gossip_state::{FACTS, PEERS, TAGS};
@@ -21,7 +21,7 @@ use std::path::Path;
 const KEYS: [&str; 5] = [NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY, API_CERTIFICATE];
 /// The agent's private files and directories, other than its keys. The contents of an owner-only directory need no
 /// further protection.
-const PRIVATE_FILES: [&str; 14] = [
+const PRIVATE_FILES: [&str; 15] = [
     LOG,
     CHECKPOINTS,
     STREAMS,
@@ -33,6 +33,7 @@ const PRIVATE_FILES: [&str; 14] = [
     STARTS,
     PEER_STARTS,
     NAMESAKE,
+    SECOND_LOG,
     TAGS,
     FACTS,
     SERVICES,

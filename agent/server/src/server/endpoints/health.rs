@@ -31,6 +31,7 @@ pub(in crate::server) const STOPPING: &str = "this agent is stopping";
 pub(in crate::server) fn why_reads_are_refused(published: &Published) -> Option<&'static str> {
     match () {
         () if published.stopping => Some(STOPPING),
+        () if published.is_second_log => Some("this agent has created a second log; `quorate status` says what to do"),
         () if published.drained => Some("this agent is drained; `quorate drain --undo` ends that"),
         () => None,
     }

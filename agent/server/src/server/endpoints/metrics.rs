@@ -348,7 +348,11 @@ impl Collector for Metrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Overview { status, members, services, counts, .. } = &self.overview;
         let mut page = Page(encoder);
-        let agent_labels = vec![("agent", status.name.clone()), ("version", status.version.clone())];
+        let mut agent_labels = vec![("agent", status.name.clone()), ("version", status.version.clone())];
+        // The alerts do not miss a light agent, which may vanish at any time.
+        if members.iter().any(|member| member.name == status.name && member.state == "alive" && member.is_light()) {
+            agent_labels.push(("light", true.to_string()));
+        }
         page.gauges("quorate_agent_info", "The agent and its version", [(1.0, agent_labels)])?;
         page.gauge("quorate_up_seconds", "Uptime of the agent", counts.up_ms as f64 / 1e3)?;
         page.gauge("quorate_healthy", "1 if the agent sees no problem", flag(status.healthy))?;

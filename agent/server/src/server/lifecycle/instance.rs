@@ -5,6 +5,7 @@ use super::boot::{self, Boot, Entropy};
 use super::certificate;
 use super::descriptor::{self, DescriptorPublisher};
 use super::light;
+use super::needed_files::NeededFiles;
 use super::parts::{Core, Network, thread_failed};
 use super::ports::{PortState, Ports};
 use super::shutdown::stopped;
@@ -12,7 +13,6 @@ use super::stored_state::StoredState;
 use super::supervisor::Supervisor;
 use super::tag_watch::TagWatch;
 use crate::config::{AgentOptions, CERT_TTL_DEFAULT};
-use crate::server::access::cluster_token::JoinAs;
 use crate::server::access::identity_renewal::Renewal;
 use crate::server::access::{cluster_token, signing_key};
 use crate::server::data_dir::DataDir;
@@ -22,6 +22,7 @@ use crate::server::handlers::DispatchHandle;
 use crate::server::handlers::log_follower::RecordFollower;
 use crate::server::network;
 use crate::server::overload::Overload;
+use crate::server::packet_counts::PacketCounts;
 use crate::server::port_kind::PortAddrs;
 use crate::server::process_state::ProcessState;
 use crate::server::replica::Replica;
@@ -33,6 +34,7 @@ use crate::server::rpc::diagnostics::leader_status;
 use crate::server::rpc::diagnostics::path_probe;
 use crate::server::rpc::peers::Peers;
 use quorate_certs::Identity;
+use quorate_node::entry::Survey;
 use quorate_node::node::level::FEATURE_LEVEL;
 use quorate_protocol::api::{RequestKind, ResponseKind};
 use quorate_protocol::listing::Completeness;
@@ -121,14 +123,14 @@ impl AcrossBoots {
 }
 
 /// How one run of the agent ended: whether it must exit or start again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::server) enum BootOutcome {
     /// The agent was asked to stop, or has left the cluster.
     Exit,
     /// The log was reset to a snapshot, and the agent must boot again.
     RestartAfterReset,
-    /// The agent was waiting to found a cluster, and has met an established one.
-    JoinInstead(JoinAs),
+    /// The agent was waiting to found a cluster, and must enter again, for example because it has met one.
+    EnterAgain(Survey),
 }
 
 /// A started agent that is listening and ready to run its event loop.
@@ -144,11 +146,12 @@ pub(in crate::server) struct RunningAgent {
     api_thread: Option<thread::JoinHandle<()>>,
     follower: RecordFollower,
     renewal: Renewal,
-    /// Passes on the request to stop. It also makes that request itself, and then returns how to join.
-    stop_relay: tokio::task::JoinHandle<Option<JoinAs>>,
+    /// Passes on the request to stop. It also makes that request itself, and then returns what the join addresses answered.
+    stop_relay: tokio::task::JoinHandle<Option<Survey>>,
     /// The value of `--advertise`.
     advertise: Option<address_watch::Advertised>,
     tags: TagWatch,
+    needed_files: NeededFiles,
 }
 
 impl RunningAgent {
@@ -216,6 +219,7 @@ impl RunningAgent {
                 process.advertise_interface.as_ref(),
             ),
             tags,
+            needed_files: needed_files(&boot.options, process),
             follower: record_follower(&event_loop, process),
             renewal: renewal(&boot, &event_loop, across_boots),
             stop_relay,
@@ -245,6 +249,7 @@ impl RunningAgent {
         let (handlers, checks) = (event_loop.handlers.clone(), event_loop.context.checks.clone());
         let mut follower = tokio::spawn(self.follower.run());
         let background_tasks = [
+            tokio::spawn(self.needed_files.run(self.identity.subscribe(), diagnostics.clone())),
             tokio::spawn(certificate::maintain(endpoint.clone(), self.identity, self.identities, diagnostics)),
             tokio::spawn(self.renewal.run()),
             tokio::spawn(self.descriptor.run(event_loop.log_id.subscribe(), event_loop.advertised.subscribe())),
@@ -255,7 +260,7 @@ impl RunningAgent {
         let (exit, mut streams, shards) = event_loop.run(sources).await;
         stopping.send_replace(true);
         self.stop_relay.abort();
-        let join_as = self.stop_relay.await.ok().flatten();
+        let survey = self.stop_relay.await.ok().flatten();
         let drained = async { while streams.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
         // Requests of the HTTP API may still be relayed to other agents through the endpoint.
@@ -267,7 +272,7 @@ impl RunningAgent {
         // when the next agent starts.
         match exit {
             LoopExit::ResetLog(_) => {}
-            LoopExit::Stopped if join_as.is_some() => {}
+            LoopExit::Stopped if survey.is_some() => {}
             LoopExit::Departed => checks.stop().await,
             LoopExit::Stopped | LoopExit::TransportFailed(_) | LoopExit::Revoked(_) => {
                 tokio::join!(handlers.stop(), checks.stop());
@@ -290,7 +295,7 @@ impl RunningAgent {
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
         match exit {
-            LoopExit::Stopped => Ok(join_as.map_or(BootOutcome::Exit, BootOutcome::JoinInstead)),
+            LoopExit::Stopped => Ok(survey.map_or(BootOutcome::Exit, BootOutcome::EnterAgain)),
             LoopExit::Departed => {
                 let moved = archive_data(data);
                 handlers.leave().await;
@@ -383,6 +388,7 @@ fn wire(
         handlers,
         paths: path_probe::PathProber::default(),
         round_trips: RoundTrips::default(),
+        packet_counts: PacketCounts::default(),
         overload: Overload::default(),
         node,
         clock,
@@ -437,6 +443,11 @@ fn publish_descriptor(boot: &Boot, endpoint: &Endpoint, log_id: Option<[u8; 16]>
     DescriptorPublisher::new(descriptor::descriptor(options, identity, addr, *advertise, endpoint.node(), log_id))
 }
 
+fn needed_files(AgentOptions { data, certs, config, .. }: &AgentOptions, process: &ProcessState) -> NeededFiles {
+    let (api_certs, config_file) = (config.api_certs.clone(), process.config_file.clone());
+    NeededFiles { data: data.clone(), certs: certs.clone(), api_certs, config_file }
+}
+
 fn record_follower(event_loop: &EventLoop, process: &ProcessState) -> RecordFollower {
     let EventLoop { context, handlers, log_id, data, .. } = event_loop;
     RecordFollower::new(context.clone(), handlers.clone(), &process.handlers, log_id.subscribe(), data.clone())
@@ -446,7 +457,8 @@ fn token_watch(boot: &Boot, event_loop: &EventLoop) -> Option<cluster_token::Wat
     Some(cluster_token::Watch {
         data: event_loop.data.clone(),
         cluster: event_loop.cluster,
-        hosts: boot.options.config.join.clone(),
+        config: boot.options.config.clone(),
+        inputs: event_loop.inputs.clone(),
         tokens: boot.tokens.clone().filter(|tokens| tokens.is_given() && tokens.get().is_none())?,
         endpoint: event_loop.endpoint.clone(),
         is_founding: boot.founding.is_some(),
@@ -455,23 +467,23 @@ fn token_watch(boot: &Boot, event_loop: &EventLoop) -> Option<cluster_token::Wat
     })
 }
 
-/// Replaces `stop` by a channel that also stops this boot once `watch` has found a cluster to join. The task then
-/// returns how to join it.
+/// Replaces `stop` by a channel that also stops this boot once `watch` has found that the agent must enter again.
+/// The task then returns what the join addresses answered.
 fn relay_stop(
     stop: &mut watch::Receiver<bool>,
     watch: Option<cluster_token::Watch>,
-) -> tokio::task::JoinHandle<Option<JoinAs>> {
+) -> tokio::task::JoinHandle<Option<Survey>> {
     let Some(watch) = watch else { return tokio::spawn(async { None }) };
     let (relay, relayed) = watch::channel(false);
     let mut requested = std::mem::replace(stop, relayed);
     tokio::spawn(async move {
-        let join_as = tokio::select! {
+        let survey = tokio::select! {
             biased;
             () = stopped(&mut requested) => None,
-            join_as = watch.run() => Some(join_as),
+            survey = watch.run() => Some(survey),
         };
         relay.send_replace(true);
-        join_as
+        survey
     })
 }
 

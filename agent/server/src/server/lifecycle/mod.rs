@@ -8,6 +8,7 @@ pub mod children;
 pub(super) mod descriptor;
 pub(super) mod instance;
 mod light;
+mod needed_files;
 mod parts;
 mod ports;
 pub(super) mod preflight;

@@ -10,7 +10,7 @@ use crate::server::{Agent, Error, ProcessState};
 /// startup errors ([`Error::is_passing`]) are retried.
 ///
 /// The options are resolved again for each start attempt, because the certificates may have become valid. `waiting`
-/// receives the reason for a retry. `started` is called inside a tokio runtime once the agent listens.
+/// receives the reason for a retry, and `None` when that has ended. `started` is called inside a tokio runtime once the agent listens.
 ///
 /// # Errors
 /// Returns the reason why the agent failed to start or had to stop. [`Error::exit_code`] gives the matching exit code.
@@ -18,7 +18,7 @@ pub fn run(
     options: start_retry::OptionsResolver,
     reload: ReloadHook<'_>,
     process: &ProcessState,
-    waiting: impl Fn(&str),
+    waiting: impl Fn(Option<&str>),
     started: impl FnOnce(&Agent),
 ) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -28,10 +28,21 @@ pub fn run(
     let result = runtime.block_on(async {
         let mut signals =
             signals::Signals::new().map_err(|source| Error::System { what: "signal handlers", source })?;
-        match start_retry::start(&mut signals, options, reload, process, waiting).await? {
+        match start_retry::start(&mut signals, options, reload, process, |why| waiting(Some(why))).await? {
             Some((mut agent, certs)) => {
                 started(&agent);
-                signals::watch(&mut agent, &mut signals, &certs, reload, &process.reload_refusals, requests).await
+                let mut reasons = process.waiting.subscribe();
+                reasons.mark_changed();
+                let relay_reasons = async {
+                    while reasons.changed().await.is_ok() {
+                        waiting(reasons.borrow_and_update().as_deref());
+                    }
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    result = signals::watch(&mut agent, &mut signals, &certs, reload, &process.reload_refusals, requests) => result,
+                    never = relay_reasons => never,
+                }
             }
             None => Ok(()),
         }

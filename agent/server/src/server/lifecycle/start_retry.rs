@@ -97,6 +97,7 @@ fn wait_reason(error: &Error, waited: Duration) -> Option<String> {
             "the clock of this machine is not set yet (it shows {now}, but {} is valid from {not_before} on); set the clock if no program does that",
             path.display()
         )),
+        CertsError::ClockNotSet { .. } => Some(error.to_string()),
         _ => None,
     };
     match error {

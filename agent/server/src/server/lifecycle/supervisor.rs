@@ -11,9 +11,6 @@ use std::io;
 use std::thread;
 use tokio::sync::watch;
 
-/// Maximum number of threads for DNS lookups by health checks. Each may hold a socket.
-const LOOKUP_THREADS_MAX: usize = 32;
-
 /// A handle to the thread that runs handlers and health checks. Dropping it terminates all child processes and waits
 /// for them.
 #[derive(Debug)]
@@ -30,14 +27,12 @@ impl Supervisor {
         process: &ProcessState,
         stop: &watch::Receiver<bool>,
     ) -> io::Result<Self> {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.max_blocking_threads(LOOKUP_THREADS_MAX).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (name, tags) = (options.name.clone(), options.config.tags.clone());
         let (handlers, dispatcher) = handlers::start(&process.handlers, name, tags, &options.data, stop.clone());
         let (checks, registry) = checks::start(&process.services, &options.data, stop.clone());
         let thread = thread::Builder::new().name("supervisor".into()).spawn(move || {
             runtime.block_on(async { tokio::join!(dispatcher, registry) });
-            // Don't wait for a DNS lookup that may still be blocked on a name server.
             runtime.shutdown_background();
         })?;
         Ok(Self { handlers, checks, thread: Some(thread) })

@@ -45,9 +45,10 @@ pub fn stored_table(data: &Path) -> Option<AccessTable> {
     if let AccessFile::Valid(copy) = access_file::read(data) { Some(copy.table) } else { None }
 }
 
-/// Returns the open authority of `table`, if the data directory `data` has its key.
+/// Returns the open authority of `table`, if it has not expired and the data directory `data` has its key.
 pub(super) fn stored_authority(data: &Path, table: &AccessTable) -> Result<Option<OwnAuthority>, Error> {
-    table.authority().map_or(Ok(None), |open| signing_key::load(data, &open.certificate))
+    let valid = table.authority().filter(|open| open.expires > Date::now().unix());
+    valid.map_or(Ok(None), |open| signing_key::load(data, &open.certificate))
 }
 
 /// Makes `table` that of a new log, and stores the signing key and the certificate of `voter` in its data directory.

@@ -6,7 +6,7 @@ use quorate_certs::{AgentName, ClusterToken, Identity, ProvisionalAuthority};
 use quorate_transport::NodeKey;
 use serde_json::Value;
 
-fn id_of(token: &str) -> String {
+pub(super) fn id_of(token: &str) -> String {
     token.parse::<ClusterToken>().unwrap().key_hash().to_string()[..16].to_owned()
 }
 

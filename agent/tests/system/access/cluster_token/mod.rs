@@ -1,5 +1,6 @@
 //! Tests of fleets whose machines all start with one command and a cluster token.
 
+mod booting;
 mod founding;
 mod joining;
 mod mistakes;

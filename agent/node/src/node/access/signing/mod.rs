@@ -45,7 +45,7 @@ use std::sync::Arc;
 pub(super) struct Signing {
     signer: Arc<dyn Signer>,
     initial: Option<InitialAuthority>,
-    founding: Option<Founding>,
+    pub(super) founding: Option<Founding>,
     keyring: Keyring,
     /// Whether the file of the keys has changed, and no leader could be informed yet.
     is_report_due: bool,

@@ -2,7 +2,7 @@
 //! could be running at one of those addresses.
 
 use super::{SeedAddress, Seeds};
-use quorate_raft::NodeId;
+use quorate_raft::{NodeId, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -87,13 +87,13 @@ impl Seeds {
                 let node = self.addresses.get(addr).and_then(|entry| entry.node).filter(|node| present.contains(*node));
                 node.or_else(|| present.at(*addr))
             };
-            let answering: BTreeSet<NodeId> = state.addrs.iter().filter_map(responder).collect();
-            let ipv4_count = state.addrs.iter().filter(|addr| addr.is_ipv4()).count();
-            let machines = ipv4_count.max(state.addrs.len() - ipv4_count);
+            let addrs: Vec<SocketAddr> = state.addrs.iter().copied().filter(|addr| !self.is_waiting(*addr)).collect();
+            let answering: BTreeSet<NodeId> = addrs.iter().filter_map(responder).collect();
+            let ipv4_count = addrs.iter().filter(|addr| addr.is_ipv4()).count();
+            let machines = ipv4_count.max(addrs.len() - ipv4_count);
             let is_one_agent = configured >= present.expect && answering.len() == 1;
             if answering.len() < machines && !is_one_agent {
-                silent
-                    .extend(state.addrs.iter().filter(|addr| responder(addr).is_none()).map(|addr| self.silent(*addr)));
+                silent.extend(addrs.iter().filter(|addr| responder(addr).is_none()).map(|addr| self.silent(*addr)));
             }
         }
         let is_named = |addr: &SocketAddr| self.names.values().any(|name| name.addrs.contains(addr));
@@ -105,7 +105,7 @@ impl Seeds {
             // An agent that has moved to a new address is not missing at its old one.
             let is_back = |(node, name): &(NodeId, String)| present.contains(*node) || present.contains_name(name);
             let has_moved = !entry.is_configured && entry.last_seen.as_ref().is_some_and(is_back);
-            if !answers && !has_moved {
+            if !answers && !has_moved && !self.is_waiting(*addr) {
                 silent.push(self.silent(*addr));
             }
         }
@@ -113,6 +113,10 @@ impl Seeds {
         let mut seen = BTreeSet::new();
         silent.retain(|entry| seen.insert(entry.text.clone()));
         silent
+    }
+
+    fn is_waiting(&self, addr: SocketAddr) -> bool {
+        self.addresses.get(&addr).is_some_and(|entry| entry.is_waiting) && !mutant!(WaitingAgentIsSilent)
     }
 
     fn silent(&self, addr: SocketAddr) -> Unanswered {

@@ -67,6 +67,7 @@ impl Fitness {
             || cx.disk.is_low()
             || is_drained(host, cx)
             || is_flapping(host, cx, now)
+            || Group::new(host, cx, now).is_own_network_lossy()
             || defers_first_election(host, cx);
         if std::mem::replace(&mut self.is_reluctant, is_reluctant) != is_reluctant {
             cx.raft.handle(now, Input::Reluctant(is_reluctant));

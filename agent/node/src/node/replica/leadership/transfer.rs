@@ -42,7 +42,7 @@ impl Transfer {
             Self::Preferred => "it is the preferred leader",
             Self::SigningKey => "this agent does not have the signing key",
             Self::Moving => "this replica moves to another agent",
-            Self::BrokenLink => "it reaches a voter that this agent cannot reach",
+            Self::BrokenLink => "it reaches a voter that this agent cannot reach, or only with heavy packet loss",
         }
     }
 }
@@ -200,6 +200,10 @@ impl Transfers {
                 // The transfer failed, but step down anyway. A leader cannot replicate entries that it cannot read, so
                 // any other voter that wins the election is a better leader.
                 if current.why == Transfer::Damaged && Group::new(host, cx, now).successor().is_some() {
+                    cx.raft.handle(now, Input::StepDown);
+                }
+                // The handover has failed for the reason that it was due, and the others can elect a leader without it.
+                if current.why == Transfer::BrokenLink && Group::new(host, cx, now).is_own_network_lossy() {
                     cx.raft.handle(now, Input::StepDown);
                 }
                 cx.note(Level::Warn, format!("leadership was not handed over: {}", failure.what));

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use quorate_certs::{ClusterId, ClusterToken, Joiner, Refusal};
 use quorate_client::resolver;
+use quorate_node::entry::Survey;
 use quorate_protocol::limits::shown;
 use quorate_protocol::wire::enrol::{INQUIRY, Standing};
 use quorate_transport::{DialError, join};
@@ -14,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 /// The maximum number of addresses of one name that are asked.
-const ADDRESSES_MAX: usize = 16;
+const ADDRESSES_MAX: usize = 64;
 
 /// What one address has answered for one token.
 #[derive(Debug)]
@@ -38,6 +39,8 @@ pub(super) struct Answers {
     pub(super) all: Vec<Answer>,
     /// Why some address has not answered.
     pub(super) failure: Option<String>,
+    /// Why some name has no addresses.
+    pub(super) unresolved: Option<String>,
 }
 
 impl Answers {
@@ -56,7 +59,7 @@ impl Answers {
         let canonical = |addr: &SocketAddr| (addr.ip().to_canonical(), addr.port());
         let skipped = BTreeSet::from_iter(skipped.iter().map(canonical));
         let (deadline, mut answers) = (Instant::now() + timeout, Self::default());
-        let mut lookups: JoinSet<_> = hosts.iter().cloned().map(resolve).collect();
+        let mut lookups: JoinSet<_> = hosts.iter().map(|host| resolve(host.clone(), deadline)).collect();
         let mut inquiries = JoinSet::new();
         let all = async {
             loop {
@@ -67,7 +70,7 @@ impl Answers {
                                 inquiries.extend(tokens.iter().map(|token| ask(addr, token.clone(), timeout)));
                             }
                         }
-                        Err(why) => answers.failure = Some(why),
+                        Err(why) => answers.unresolved = Some(why),
                     },
                     Some(Ok(answer)) = inquiries.join_next() => match answer {
                         Ok(answer) => answers.all.push(answer),
@@ -78,6 +81,8 @@ impl Answers {
             }
         };
         let _ = timeout_at(deadline, all).await;
+        // The lookups end at the deadline too.
+        answers.unresolved = lookups.join_all().await.into_iter().find_map(Result::err).or(answers.unresolved);
         answers
     }
 
@@ -86,16 +91,18 @@ impl Answers {
         self.all.iter().filter(|it| matches!(it.reply, Reply::Standing(Standing::Member { .. })))
     }
 
-    /// Returns whether an agent belongs to a cluster. Only a cluster can have revoked a token.
-    pub(super) fn has_member(&self) -> bool {
-        self.members().next().is_some() || self.all.iter().any(|it| matches!(it.reply, Reply::Revoked))
-    }
-
-    /// Returns whether an agent belongs to a cluster with the id `own`.
-    pub(super) fn has_member_of(&self, own: ClusterId) -> bool {
-        self.all.iter().any(
-            |it| matches!(it.reply, Reply::Standing(Standing::Member { cluster, .. }) if cluster == own.to_bytes()),
-        )
+    /// Summarises the answers for an agent whose provisional certificate, if any, has the cluster id `own`.
+    pub(super) fn survey(&self, own: Option<ClusterId>) -> Survey {
+        let own = own.map(ClusterId::to_bytes);
+        let has_own_id =
+            |it: &Answer| matches!(it.reply, Reply::Standing(Standing::Member { cluster, .. }) if Some(cluster) == own);
+        // Only a cluster can have revoked a token.
+        let is_revoked = self.all.iter().any(|it| matches!(it.reply, Reply::Revoked));
+        Survey {
+            has_member: is_revoked || self.members().next().is_some(),
+            has_same_cluster_id: self.all.iter().any(has_own_id),
+            logs: self.logs().into_iter().map(|(log, _)| log).collect(),
+        }
     }
 
     /// Returns the address of an agent that has answered, but has proved none of the tokens.
@@ -116,8 +123,9 @@ impl Answers {
     }
 }
 
-async fn resolve(host: String) -> Result<Vec<SocketAddr>, String> {
-    let found = resolver::resolve(&host).await;
+async fn resolve(host: String, deadline: Instant) -> Result<Vec<SocketAddr>, String> {
+    let found = timeout_at(deadline, resolver::resolve(&host)).await;
+    let found = found.map_err(|_| format!("the name servers have not resolved {} yet", shown(&host)))?;
     let found = found.map_err(|error| format!("{} does not resolve: {error}", shown(&host)))?;
     Ok(found.into_iter().take(ADDRESSES_MAX).collect())
 }

@@ -1,35 +1,30 @@
 //! Exchanges a cluster token for a certificate, at the join addresses that have proved the token.
 
 use super::inquiry::{Answer, Answers, Reply};
-use super::watch::{JoinAs, voted_log};
-use crate::config::AgentOptions;
 use crate::config::token::TokenSource;
-use crate::server::access::identity_files::{block_on, enrol_agent, failure};
-use crate::server::data_dir::archive::{JOINING, LOG, discard_provisional_node};
-use crate::server::data_dir::{DataDir, files};
+use crate::server::access::identity_files::{ATTEMPT_TIMEOUT, block_on, enrol_agent, failure};
+use crate::server::data_dir::DataDir;
+use crate::server::data_dir::archive::JOINING;
 use crate::server::error::Error;
-use crate::server::lifecycle::wait_log::WaitLog;
-use quorate_certs::{AgentName, CertsError, ClusterToken, Identity, IdentityDir, Joiner};
+use quorate_certs::{AgentName, ClusterToken, Identity, IdentityDir, Joiner};
 use quorate_client::client::enrol::{EnrolError, Enrolment};
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::wire::enrol::Applicant;
-use quorate_raft::wal::{self, OsDisk};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// How long a joining agent waits for the answers of all join addresses, to see whether they agree.
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Handshakes between regions, or with a busy agent, can take longer than that.
 const SLOW_INQUIRY_TIMEOUT: Duration = Duration::from_secs(4);
-const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Makes one attempt to get the first certificate of the agent in `dir`.
-pub(super) fn join(dir: &DataDir, hosts: &[String], name: &AgentName, tokens: &TokenSource) -> Result<(), Error> {
-    // The operator may correct the file while the agent waits.
-    let _ = tokens.refresh();
+pub(in crate::server) fn join(
+    dir: &DataDir,
+    hosts: &[String],
+    name: &AgentName,
+    tokens: &TokenSource,
+) -> Result<(), Error> {
     let result = enrol_agent(dir, name, |identity, applicant| {
         block_on(enrol(identity, hosts, name, Some(applicant), &tokens.own_cluster_tokens()))?
     });
@@ -42,38 +37,6 @@ pub(super) fn join(dir: &DataDir, hosts: &[String], name: &AgentName, tokens: &T
         }
         other => other,
     })
-}
-
-/// Turns a stopped agent that has met an established cluster while it waited to found one into a member of that cluster.
-/// Returns `false` if it was asked to `stop` before it had a certificate.
-pub(in crate::server) fn join_instead(
-    options: &mut AgentOptions,
-    join_as: JoinAs,
-    tokens: &TokenSource,
-    stop: &watch::Receiver<bool>,
-) -> Result<bool, Error> {
-    let dir = DataDir::open(&options.data)?;
-    // It may have become a founder of that cluster meanwhile.
-    if main_log_id(&options.data).is_some() {
-        return Ok(true);
-    }
-    files::write(&options.data, JOINING, b"")?;
-    // A vote would bind the node to a founding that has not happened.
-    if join_as == JoinAs::NewNode || voted_log(&options.data).is_some() {
-        discard_provisional_node(&options.data)?;
-    }
-    drop(dir);
-    let (dir, name) = (DataDir::open(&options.data)?, AgentName::new(&options.name).map_err(CertsError::from)?);
-    options.config.expect = 0;
-    let mut log = WaitLog::default();
-    while !*stop.borrow() {
-        match join(&dir, &options.config.join, &name, tokens) {
-            Err(error) if error.is_passing() => drop(log.report(&error.to_string())),
-            result => return result.map(|()| true),
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
-    Ok(false)
 }
 
 /// Makes one attempt to get a certificate for the agent `name` into `dir`, with the first of `tokens` that the cluster
@@ -103,7 +66,7 @@ pub(in crate::server) async fn enrol(
         }
         let (joiner, agent_name) = (Joiner::with_cluster_token(token), Some(name.to_string()));
         let enrolment = Enrolment { dir: Arc::clone(&dir), joiner, agent_name, applicant, addrs: &addrs };
-        error = match enrolment.join(ENROLMENT_TIMEOUT).await {
+        error = match enrolment.join(ATTEMPT_TIMEOUT).await {
             Err(EnrolError::Failed(Failure { code: Code::NotAuthorised, what, .. })) => {
                 waiting(what, "add the token on a member: `quorate token add --token-file FILE`")
             }
@@ -125,6 +88,8 @@ fn why_no_member(answers: &Answers) -> Error {
     } else if let Some(Answer { addr, .. }) = answers.all.first() {
         let what = format!("no agent at a join address has this token, although one answers at {addr}");
         waiting(what, "check --join, and add the token to the --token-file of the servers")
+    } else if let Some(why) = &answers.unresolved {
+        waiting(why.clone(), "check the name, and the name servers of this machine")
     } else {
         let why = answers.failure.as_deref().unwrap_or("no response in time");
         waiting(
@@ -136,15 +101,4 @@ fn why_no_member(answers: &Answers) -> Error {
 
 fn waiting(what: String, next: &str) -> Error {
     Error::Enrolment { what: format!("cannot join: {what}"), next: next.into(), is_temporary: true }
-}
-
-/// Returns the id of the main log in `data`. A log that cannot be read counts as one with an unknown id.
-pub(in crate::server) fn main_log_id(data: &Path) -> Option<[u8; 16]> {
-    let disk = OsDisk::open_to_look(data.join(LOG)).ok()?;
-    match wal::peek(&disk) {
-        Ok(meta) => meta.log_id,
-        Err(_) => {
-            wal::Disk::list(&disk).is_ok_and(|names| names.iter().any(|it| it.ends_with(".wal"))).then_some([0; 16])
-        }
-    }
 }

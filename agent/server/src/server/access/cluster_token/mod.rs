@@ -1,8 +1,8 @@
-//! Starts an agent that has a cluster token: it joins the cluster at its join addresses, or helps to found one.
+//! The steps by which an agent with a cluster token joins the cluster at its join addresses, or helps to found one.
 //!
 //! | part | job |
 //! |---|---|
-//! | this file | decides between the two, and makes the provisional certificate |
+//! | this file | makes the provisional certificate, and checks it at later starts |
 //! | `inquiry` | asks the join addresses whether they belong to a cluster |
 //! | `join` | exchanges the token for a certificate |
 //! | `watch` | repeats the inquiry while the agent runs |
@@ -11,20 +11,18 @@ mod inquiry;
 mod join;
 mod watch;
 
-pub(in crate::server) use join::{enrol, join_instead, main_log_id};
-pub(in crate::server) use watch::{JoinAs, TokenFindings, Watch};
+pub(in crate::server) use join::{enrol, join};
+pub(in crate::server) use watch::{TokenFindings, Watch};
 
 use super::identity_files::{block_on, lock_identity, unusable};
 use crate::config::token::TokenSource;
-use crate::config::{Config, ConfigError};
-use crate::server::data_dir::archive::{
-    IDENTITY, JOINING, LOG, NODE_KEY, discard_provisional_node, has_archived_identity,
-};
+use crate::server::data_dir::archive::{IDENTITY, NODE_KEY};
 use crate::server::data_dir::keys::HeldNodeKey;
-use crate::server::data_dir::{DataDir, access_file, files};
+use crate::server::data_dir::{access_file, files};
 use crate::server::error::Error;
 use inquiry::Answers;
-use quorate_certs::{AgentName, ClusterToken, Identity, KeyHash, ProvisionalAuthority};
+use quorate_certs::{AgentName, ClusterToken, Identity, ProvisionalAuthority};
+use quorate_node::entry::Survey;
 use quorate_node::node::AccessFile;
 use quorate_protocol::log;
 use std::path::Path;
@@ -34,41 +32,15 @@ use std::time::Duration;
 /// because a founder goes on asking.
 const FIRST_INQUIRY_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Validates the first start of an agent that joins with `token`.
-pub(super) fn check(config: &Config, token: &ClusterToken) -> Result<(), ConfigError> {
-    if config.bootstrap {
-        let what = "a cluster token cannot be used together with --bootstrap";
-        return Err(ConfigError::new(
-            what,
-            "its agents create their log together",
-            "use --expect N on the first N machines",
-        ));
-    }
-    if token.is_light() && config.expect > 0 {
-        let what = "a light token cannot be used together with --expect";
-        return Err(ConfigError::new(
-            what,
-            "it founds no cluster",
-            "omit --expect, or give this machine the servers' token",
-        ));
-    }
-    Ok(())
+/// Asks the agents at `hosts` briefly whether they belong to a cluster.
+pub(super) fn inquire(hosts: &[String], tokens: &TokenSource) -> Result<Survey, Error> {
+    Ok(block_on(Answers::collect(hosts, &tokens.own_cluster_tokens(), FIRST_INQUIRY_TIMEOUT))?.survey(None))
 }
 
-/// Gives an agent without a certificate either one of the cluster, or a provisional one.
-pub(super) fn start(config: &Config, dir: &DataDir, name: &AgentName, tokens: &TokenSource) -> Result<(), Error> {
-    let (data, own) = (dir.path(), tokens.own_cluster_tokens());
-    let may_found = config.expect > 0 && !data.join(JOINING).exists() && !has_archived_identity(data);
-    if let Some(token) = own.first().filter(|_| may_found) {
-        if !block_on(Answers::collect(&config.join, &own, FIRST_INQUIRY_TIMEOUT))?.has_member() {
-            return sign_provisional(data, name, token);
-        }
-        files::write(data, JOINING, b"")?;
-    }
-    join::join(dir, &config.join, name, tokens)
-}
-
-fn sign_provisional(data: &Path, name: &AgentName, token: &ClusterToken) -> Result<(), Error> {
+/// Gives the agent a certificate from the provisional authority of its first token.
+pub(super) fn sign_provisional(data: &Path, name: &AgentName, tokens: &TokenSource) -> Result<(), Error> {
+    let tokens = tokens.own_cluster_tokens();
+    let token = tokens.first().ok_or_else(|| Error::Options("the agent has no cluster token".into()))?;
     let key = HeldNodeKey::read(data).ok_or_else(|| Error::Options(format!("{NODE_KEY} cannot be read")))?;
     let issued = ProvisionalAuthority::of(token)?.issue(name.clone(), key.pkcs8())?;
     // An interrupted attempt may have left the authority of another token.
@@ -82,30 +54,6 @@ fn sign_provisional(data: &Path, name: &AgentName, token: &ClusterToken) -> Resu
         token.cluster()
     );
     Ok(())
-}
-
-/// Discards a provisional identity that cannot found a cluster any more, unless its node has a log. Returns whether it
-/// has. The directory must then be opened again.
-pub(super) fn discard_if_useless(config: &Config, dir: &DataDir, tokens: &TokenSource) -> Result<bool, Error> {
-    let data = dir.path();
-    // An interrupted discard may have left `cert.pem` without its key.
-    let identity = Identity::load_for_renewal(&data.join(IDENTITY));
-    let is_provisional = identity
-        .as_ref()
-        .map_or_else(|_| data.join(JOINING).exists() && !data.join(LOG).exists(), Identity::is_provisional);
-    if !is_provisional || main_log_id(data).is_some() {
-        return Ok(false);
-    }
-    tokens.read_cluster_tokens()?;
-    let node_key = KeyHash::of_ed25519(&dir.node_key()?.public());
-    let is_current = |identity: Identity| {
-        let is_renamed = config.name.as_ref().is_some_and(|name| name != identity.subject().name().as_str());
-        identity.key_hash() == node_key && !is_renamed && token_of(&identity, tokens).is_some()
-    };
-    if config.expect > 0 && !data.join(JOINING).exists() && identity.is_ok_and(is_current) {
-        return Ok(false);
-    }
-    discard_provisional_node(data).map(|()| true)
 }
 
 /// Returns the token with which the agent in `data` is founding a cluster, or `None` if its cluster has replaced the

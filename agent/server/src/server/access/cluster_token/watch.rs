@@ -1,24 +1,25 @@
 //! Repeats the inquiry at the join addresses while an agent runs, and rereads its file of tokens.
 //!
-//! An agent that waits to found a cluster thereby learns that it must join one instead. A member learns that its token has
+//! An agent that waits to found a cluster thereby learns that it must join one instead, or use another token. A member learns that its token has
 //! founded a second cluster.
 
 use super::inquiry::Answers;
+use crate::config::Config;
 use crate::config::token::TokenSource;
-use crate::server::data_dir::archive::FORMATION;
-use crate::server::data_dir::files;
+use crate::server::access::{signer, situation};
 use quorate_certs::ClusterId;
-use quorate_node::bootstrap::Record;
+use quorate_node::entry::{Step, Survey};
+use quorate_node::node::{Input, SigningInput};
 use quorate_primitives::Backoff;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnostics::Problem;
 use quorate_protocol::log;
 use quorate_transport::Endpoint;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The shortest and the longest interval between two inquiries of an agent that waits to found a cluster. Each may take
@@ -42,20 +43,12 @@ impl TokenFindings {
     }
 }
 
-/// How an agent that was waiting to found a cluster joins an established one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum JoinAs {
-    /// It keeps its node id, because the founders may know that from gossip, and would report it as failed.
-    SameNode,
-    /// Its files belong to another cluster id.
-    NewNode,
-}
-
 /// The background work of an agent that was given a token.
 pub(in crate::server) struct Watch {
     pub(in crate::server) data: PathBuf,
     pub(in crate::server) cluster: ClusterId,
-    pub(in crate::server) hosts: Vec<String>,
+    pub(in crate::server) config: Config,
+    pub(in crate::server) inputs: mpsc::UnboundedSender<Input>,
     pub(in crate::server) tokens: Arc<TokenSource>,
     pub(in crate::server) endpoint: Endpoint,
     pub(in crate::server) is_founding: bool,
@@ -64,11 +57,11 @@ pub(in crate::server) struct Watch {
 }
 
 impl Watch {
-    /// Returns only if the agent must stop founding a cluster, and join an established one.
-    pub(in crate::server) async fn run(self) -> JoinAs {
+    /// Returns only if the agent must stop and enter again, with the answers that it has last received.
+    pub(in crate::server) async fn run(self) -> Survey {
         tokio::select! {
             never = self.refresh_tokens() => never,
-            join_as = self.inquire() => join_as,
+            survey = self.inquire() => survey,
         }
     }
 
@@ -84,18 +77,29 @@ impl Watch {
                 log::warn!("{error}; the agent keeps its earlier tokens");
             }
             last_error = error;
+            if self.is_founding {
+                let tokens = signer::cluster_tokens(&self.tokens.cluster_tokens());
+                let _ = self.inputs.send(Input::Signing(SigningInput::ClusterTokens(tokens)));
+            }
         }
     }
 
-    async fn inquire(&self) -> JoinAs {
+    async fn inquire(&self) -> Survey {
         let (mut intervals, mut has_warned) = (FOUNDING_INTERVALS, false);
         while self.is_founding && self.log_id.borrow().is_none() {
             let interval = intervals.advance();
             let next = Instant::now() + interval;
-            let answers = Answers::collect(&self.hosts, &self.tokens.own_cluster_tokens(), interval).await;
-            if self.log_id.borrow().is_none() && self.is_of_others(&answers) {
-                log::info!("a join address belongs to a cluster, so this agent joins it instead of founding one");
-                return if answers.has_member_of(self.cluster) { JoinAs::SameNode } else { JoinAs::NewNode };
+            let answers = Answers::collect(&self.config.join, &self.tokens.own_cluster_tokens(), interval).await;
+            // The directory is read after the answers have arrived, so it has the vote for any log that they name.
+            let survey = answers.survey(Some(self.cluster));
+            let step = situation::observe(&self.config, &self.data, &self.tokens, Some(survey.clone())).next_step();
+            if self.log_id.borrow().is_none() && !matches!(step, Step::Run(_)) {
+                if step == Step::RecordMeeting {
+                    log::info!("a join address belongs to a cluster, so this agent joins it instead of founding one");
+                } else {
+                    log::info!("the token or the clock has changed, so this agent begins its founding again");
+                }
+                return survey;
             }
             if let Some(addr) = answers.stranger().filter(|_| !has_warned) {
                 has_warned = true;
@@ -114,28 +118,10 @@ impl Watch {
                 // A connected member has this log, and would log a refusal if it does not have the token.
                 let peers = self.endpoint.peers().into_iter().flat_map(|it| [Some(it.remote), it.advertised]);
                 let (peers, tokens) = (Vec::from_iter(peers.flatten()), self.tokens.own_cluster_tokens());
-                let answers = Answers::collect_except(&peers, &self.hosts, &tokens, MEMBER_TIMEOUT).await;
+                let answers = Answers::collect_except(&peers, &self.config.join, &tokens, MEMBER_TIMEOUT).await;
                 let other = answers.logs().into_iter().find(|(log, _)| *log != own).map(|(_, addr)| addr);
                 *self.findings.0.lock().unwrap_or_else(PoisonError::into_inner) = other;
             }
         }
     }
-
-    /// Returns whether `answers` show a cluster of which this agent is no founder.
-    fn is_of_others(&self, answers: &Answers) -> bool {
-        // The file is read after the answers have arrived, so it has the vote for any log that they name.
-        match voted_log(&self.data) {
-            None => answers.has_member(),
-            Some(own) => {
-                let logs = answers.logs();
-                !logs.is_empty() && logs.iter().all(|(log, _)| *log != own)
-            }
-        }
-    }
-}
-
-/// Returns the id of the log that the agent in `data` has voted to create.
-pub(super) fn voted_log(data: &Path) -> Option<[u8; 16]> {
-    let stored = files::read(&data.join(FORMATION)).ok()??;
-    Some(Record::decode(&stored).ok()?.1.bootstrap_vote?.proposal.id())
 }

@@ -62,6 +62,8 @@ struct State {
     identity: Option<(Arc<Identity>, PathBuf)>,
     token: Option<Arc<TokenSource>>,
     token_findings: TokenFindings,
+    /// A file that the next start needs, and that is missing.
+    file_problem: Option<Problem>,
     /// When the agent last learned of a rotation, or got a certificate from the new authority.
     rotated_at: Option<Instant>,
     reload_refusals: ReloadRefusals,
@@ -162,8 +164,13 @@ impl DiagnosticsRecorder {
         // Without a leader, the table may lack the newest authority.
         let table = table.filter(|_| has_leader);
         let state = self.state();
-        let of_join_token = || foreign_token::problem(state.token.as_ref()?.get()?, &state.identity.as_ref()?.0, table);
+        let of_join_token =
+            || foreign_token::problem(&state.token.as_ref()?.get()?, &state.identity.as_ref()?.0, table);
         state.token_findings.problem().or_else(of_join_token)
+    }
+
+    pub(in crate::server) fn set_file_problem(&self, problem: Option<Problem>) {
+        self.state().file_problem = problem;
     }
 
     pub(in crate::server) fn token_findings(&self) -> TokenFindings {
@@ -248,7 +255,8 @@ impl DiagnosticsRecorder {
             (table.is_none() && !self.is_provisional()).then(|| access::table_missing(data, is_leaderless)).flatten();
         let foreign = self.token_problem(table, status.leader.is_some());
         let second = self.second_cluster_problem(status).or_else(|| self.refused_copy_problem(status));
-        for Problem { code, text } in self.certificate_problem().into_iter().chain(missing).chain(foreign).chain(second)
+        let file = self.state().file_problem.clone();
+        for Problem { code, text } in [self.certificate_problem(), missing, foreign, second, file].into_iter().flatten()
         {
             status.codes.resize(status.problems.len(), None);
             status.problems.push(text);
@@ -322,6 +330,7 @@ impl DiagnosticsRecorder {
             diagnostics.problems.push(Problem { code: Some(Cause::DiskReadOnly.code()), text });
         }
         diagnostics.problems.extend(self.certificate_problem());
+        diagnostics.problems.extend(self.state().file_problem.clone());
         diagnostics.problems.extend(self.file_notices().into_iter().map(|it| Problem { code: it.code, text: it.text }));
         diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
         let held = self.state().token.as_deref().map(TokenSource::cluster_tokens).unwrap_or_default();

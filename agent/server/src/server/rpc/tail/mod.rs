@@ -69,6 +69,9 @@ pub(super) async fn serve(
 /// Resolves when this agent is drained or its node has exited, so that its readers must move to another agent.
 async fn drained(context: &Context) -> Failure {
     match context.feed.availability().wait_for(|published| published.drained).await {
+        Ok(published) if published.is_second_log => {
+            read_failed(Code::Unavailable, "this agent has created a second log", "ask another agent")
+        }
         Ok(_) => read_failed(Code::Unavailable, "this agent is drained", "ask another agent"),
         Err(_) => context.stop_reason(),
     }
