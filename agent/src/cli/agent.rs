@@ -266,7 +266,8 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     }
     let reload_args = (global.clone(), args.clone());
     let applied = RefCell::new(initial.clone());
-    let process = ProcessState::new(&config, &token);
+    let mut process = ProcessState::new(&config, &token);
+    process.config_file.clone_from(&args.config);
     let (handlers, services, tags) = (process.handlers.clone(), process.services.clone(), process.tags.clone());
     let reload = move || {
         let (config, warnings) = resolve(&reload_args.0, &reload_args.1).map_err(|e| e.to_string())?;
@@ -314,7 +315,7 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         logging::set_agent_name(&options.name);
         Ok(options)
     };
-    let result = server::run(Arc::new(options), &reload, &process, |reason| describe(Some(reason)), started);
+    let result = server::run(Arc::new(options), &reload, &process, describe, started);
     drop(home);
     result.map_err(|error| agent_error(&error))
 }

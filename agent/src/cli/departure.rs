@@ -3,6 +3,7 @@
 use super::Global;
 use super::find::{self, AgentTarget, TIMEOUT_MIN};
 use super::output::{CliError, Exit, Ui};
+use super::replacement::{self, MOVES_TIMEOUT, TOPICS_TIMEOUT};
 use super::shard_moves::describe_move;
 use quorate_client::client::{Client, ConnectOptions};
 use quorate_gateway::json::shard_health::{self, holds};
@@ -14,14 +15,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The end of the help of `remove` and `leave`.
-pub(super) const HELP: &str = "If the agent holds replicas of shards, they move to other agents first. The command then \
-    waits up to 10 minutes, unless --timeout is given. After a timeout (exit code 7) or Ctrl-C, the moves and the \
-    departure continue by themselves. `quorate drain --undo NAME` cancels the departure.";
+pub(super) const HELP: &str = "If the agent holds replicas of shards, they move to other agents first. Those of an \
+    agent that is down are replaced afterwards. The command waits for either, up to 10 minutes, unless --timeout is \
+    given. After a timeout (exit code 7) or Ctrl-C, the moves and the departure continue by themselves. \
+    `quorate drain --undo NAME` cancels the departure of an agent that runs.";
 
-/// How long a departure waits for replicas to move if `--timeout` is not given.
-const MOVES_TIMEOUT: Duration = Duration::from_mins(10);
-/// The timeout for listing the topics. It is short, because the list serves only for reports.
-const TOPICS_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time between two progress reports with the same number of replicas.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,36 +35,62 @@ pub(super) fn join_flags(is_revoked: bool) -> &'static str {
     }
 }
 
+/// The result of a departure.
+pub(super) struct Departed<T> {
+    pub(super) response: T,
+    /// Whether the agent's certificate is revoked, which it is in a cluster with its own authority.
+    pub(super) is_revoked: bool,
+    /// The lowest number of failures that a shard tolerates after the removal of a named agent.
+    pub(super) shards_tolerate: Option<u32>,
+}
+
 /// Runs `request`, the departure of the agent `name`, or without a name that of the agent that the flags select.
-/// `request` gets the global options with the timeout to use. Also returns whether the departure revokes the agent's
-/// certificate, which it does in a cluster with its own authority.
+/// `request` gets the global options with the timeout to use.
 pub(super) async fn depart<T>(
     global: &Global,
     ui: &Ui,
     name: Option<&str>,
     request: impl AsyncFnOnce(&Global) -> Result<T, CliError>,
-) -> Result<(T, bool), CliError> {
+) -> Result<Departed<T>, CliError> {
     let (started, target) = (Instant::now(), if name.is_some() { AgentTarget::Any } else { AgentTarget::One });
     let client = find::client(global, target)?;
-    let is_revoked = find::route(global, target)?.identity.renews_at().is_some();
-    let holder = Holder::find(global, &client, name).await;
+    let identity = find::route(global, target)?.identity;
+    let is_revoked = identity.renews_at().is_some();
+    let quick = client.with_timeout(TOPICS_TIMEOUT.min(global.timeout / 2));
+    let (holder, status) = tokio::join!(Holder::find(global, &client, name), quick.status());
+    let is_own_agent = |name: &str| identity.principal().name() == name || status.is_ok_and(|it| it.name == name);
     client.close().await;
     let timeout = match &holder {
         // Without a leader nothing moves, and the usual timeout reports that sooner.
         Some(holder) if holder.has_main_leader && global.has_default_timeout => MOVES_TIMEOUT,
         _ => global.timeout.saturating_sub(started.elapsed()).max(TIMEOUT_MIN.min(global.timeout)),
     };
-    let global = Global { timeout, ..global.clone() };
-    let Some(holder) = holder else { return Ok((request(&global).await?, is_revoked)) };
-    let result = tokio::select! {
-        result = request(&global) => result,
-        () = holder.report_progress(ui) => unreachable!("it reports until it is dropped"),
+    let with_timeout = Global { timeout, ..global.clone() };
+    let result = async {
+        let response = match &holder {
+            Some(holder) => tokio::select! {
+                result = request(&with_timeout) => result.map_err(|error| holder.explain(error))?,
+                () = holder.report_progress(ui) => unreachable!("it reports until it is dropped"),
+            },
+            None => request(&with_timeout).await?,
+        };
+        let shards_tolerate = match name {
+            Some(name) => {
+                let holder_client = holder.as_ref().map(|holder| &holder.client);
+                replacement::wait(global, ui, name, holder_client, is_own_agent(name)).await?
+            }
+            None => None,
+        };
+        Ok(Departed { response, is_revoked, shards_tolerate })
     };
-    if result.is_ok() {
-        holder.warn_about_short_shards(ui).await;
+    let result = result.await;
+    if let Some(holder) = holder {
+        if result.is_ok() {
+            holder.warn_about_short_shards(ui).await;
+        }
+        holder.client.close().await;
     }
-    holder.client.close().await;
-    Ok((result.map_err(|error| holder.explain(error))?, is_revoked))
+    result
 }
 
 /// A departing agent that holds replicas of shards.

@@ -162,13 +162,15 @@ fn report_lines(done: &Operated, undo: bool) -> Vec<String> {
     let name = printable(&done.name);
     let successor = done.heir.as_deref().map(|successor| format!("{} votes in its place", printable(successor)));
     let first = match (undo, done.changed) {
-        (true, false) => return vec![format!("{name} is not drained; {}", tolerance(done))],
-        (true, true) => return vec![format!("{name} serves again; {}", tolerance(done))],
+        (true, false) => return vec![format!("{name} is not drained; {}", tolerance(done.tolerates))],
+        (true, true) => return vec![format!("{name} serves again; {}", tolerance(done.tolerates))],
         (false, true) => format!("{name} drained in {} ms", done.ms),
         (false, false) => format!("{name} is drained already"),
     };
-    let undo =
-        format!("{}: run `quorate drain --undo {name}` when the work on its machine is finished", tolerance(done));
+    let undo = format!(
+        "{}: run `quorate drain --undo {name}` when the work on its machine is finished",
+        tolerance(done.tolerates)
+    );
     [format!("{first}; {undo}")].into_iter().chain(successor).collect()
 }
 

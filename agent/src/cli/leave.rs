@@ -3,7 +3,7 @@
 //! If several agents run on this machine, the operator must name one.
 
 use super::Global;
-use super::departure::{depart, join_flags};
+use super::departure::{Departed, depart, join_flags};
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Ui};
 use serde::Serialize;
@@ -24,7 +24,7 @@ pub(crate) async fn run(global: &Global, ui: &Ui) -> Result<(), CliError> {
         client.close().await;
         ui.record_write(left.map_err(find::idempotent_error))
     };
-    let ((), is_revoked) = depart(global, ui, None, request).await?;
+    let Departed { is_revoked, .. } = depart(global, ui, None, request).await?;
     if ui.is_json() {
         ui.json(&LeftObject { v: 1, left: true, certificate_revoked: is_revoked })?;
     } else {

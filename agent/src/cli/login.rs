@@ -42,7 +42,7 @@ pub(crate) async fn run(global: &Global, args: &LoginArgs, ui: &Ui) -> Result<()
     let source = TokenSource::new(args.token_file.clone(), std::env::var_os(TOKEN_VARIABLE));
     let token = source.read().map_err(|error| CliError { exit: Exit::Usage, ..error.into() })?;
     reject_wrong_certs_path(certs)?;
-    let identity = ui.record_write(exchange(global, token, certs).await)?;
+    let identity = ui.record_write(exchange(global, &token, certs).await)?;
     let (name, role) = (identity.principal().name(), identity.principal().role().to_string());
     let expires = output::time(identity.not_after().unix().saturating_mul(1_000_000), 0);
     if ui.is_json() {
@@ -99,7 +99,7 @@ fn refuse_other_files(dir: &IdentityDir, certs: &Path) -> Result<(), CliError> {
 fn login_error(error: EnrolError) -> CliError {
     let parts = error.what_and_next();
     match error {
-        EnrolError::Unreachable(_) => CliError::from_parts(Exit::Unreachable, parts),
+        EnrolError::Unresolved(_) | EnrolError::Unreachable(_) => CliError::from_parts(Exit::Unreachable, parts),
         EnrolError::Unanswered(_) => {
             let [what, _] = parts;
             CliError::new(Exit::Unknown, what, REPEAT_HINT).outcome(Outcome::Unknown)

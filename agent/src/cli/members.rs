@@ -174,7 +174,7 @@ pub(crate) async fn run(global: &Global, args: &MembersArgs, ui: &Ui) -> Result<
 }
 
 /// Warns of members that the leader cannot reach, which the list shows as alive. This is best effort.
-async fn warn_of_broken_links(client: &Client, ui: &Ui) {
+pub(super) async fn warn_of_broken_links(client: &Client, ui: &Ui) {
     // Unlike a status request, an overview does not wait for the leader.
     let Ok(Ok(overview)) = timeout(LINKS_TIMEOUT, client.overview()).await else { return };
     let (status, broken) = (overview.status, Some(Cause::LinkBroken.code()));
@@ -221,7 +221,11 @@ async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> R
             }
             current.member_listing().await.map_err(|e| find::error(e, false))
         };
-        match timeout_at(deadline, poll).await {
+        let polled = timeout_at(deadline, poll).await;
+        let is_provisional = |client: &Client| client.identity().is_some_and(|identity| identity.is_provisional());
+        match polled {
+            // The local agent has replaced the certificate with which it began to found a cluster.
+            Ok(Err(error)) if client.take_if(|client| is_provisional(client)).is_some() => last = error.message,
             Ok(Ok(members)) => match conditions.iter().find(|condition| !condition.holds(&members.items)) {
                 None if members.completeness == Completeness::Incomplete
                     && held_since.get_or_insert_with(Instant::now).elapsed() < SYNC_WAIT

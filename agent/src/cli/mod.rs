@@ -55,6 +55,7 @@ mod recover;
 mod reload;
 mod remember;
 mod remove;
+mod replacement;
 mod restore;
 mod rtt;
 mod service;

@@ -98,8 +98,8 @@ impl ProgressSnapshot {
 }
 
 /// Returns the closing clause of a command's output, such as `the cluster tolerates 1 failure now`.
-pub(super) fn tolerance(done: &Operated) -> String {
-    match done.tolerates {
+pub(super) fn tolerance(failures: u32) -> String {
+    match failures {
         1 => "the cluster tolerates 1 failure now".to_owned(),
         n => format!("the cluster tolerates {n} failures now"),
     }

@@ -70,7 +70,7 @@ pub(crate) async fn run(global: &Global, args: &RoleChangeArgs, is_promotion: bo
         .map(|successor| format!(", {} votes in its place", printable(successor)))
         .unwrap_or_default();
     let voters = done.voters.len();
-    let tolerance = tolerance(&done);
+    let tolerance = tolerance(done.tolerates);
     if args.undo {
         return ui.line(&format!("the autopilot decides {now} whether {name} votes; it is {role}"));
     }

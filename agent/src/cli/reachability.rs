@@ -65,6 +65,8 @@ pub(crate) async fn run(global: &Global, args: &ReachabilityArgs, ui: &Ui) -> Re
     let live = cluster_size::live(&members);
     let is_large = live > MESH_MAX;
     let (seen, silent) = measure(&client.with_timeout(query_timeout(global, live)), Vec::new()).await?;
+    // The probes are too few to show that a part of the packets is lost, but the agents count that all the time.
+    super::members::warn_of_broken_links(&client, ui).await;
     client.close().await;
     let expected = members.iter().filter(|it| it.state != "left" && !(it.is_light() && it.state == "failed"));
     let names: BTreeSet<&str> = expected.map(|member| member.name.as_str()).collect();

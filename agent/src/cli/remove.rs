@@ -3,7 +3,7 @@
 //! The agent's data directory is left untouched, so that the operator can inspect it.
 
 use super::Global;
-use super::departure::{depart, join_flags};
+use super::departure::{Departed, depart, join_flags};
 use super::operate::{operate, tolerance};
 use super::output::{CliError, Ui};
 use clap::Args;
@@ -50,12 +50,14 @@ pub(super) fn note_removal(name: &str, is_revoked: bool, ui: &Ui) {
     ));
 }
 
-/// Requests the removal and waits until it is committed.
+/// Requests the removal and waits until it is committed and the agent's replicas are replaced.
 pub(crate) async fn run(global: &Global, args: &RemoveArgs, ui: &Ui) -> Result<(), CliError> {
     let verb = Verb::Remove { replace_with: args.replace_with.clone() };
     let others: Vec<&str> = args.replace_with.as_deref().into_iter().collect();
     let request = async |global: &Global| operate(global, ui, &args.name, verb, &others).await;
-    let (done, is_revoked) = depart(global, ui, Some(&args.name), request).await?;
+    let Departed { response: mut done, is_revoked, shards_tolerate } =
+        depart(global, ui, Some(&args.name), request).await?;
+    done.tolerates = shards_tolerate.map_or(done.tolerates, |shards| shards.min(done.tolerates));
     // If the removal request is a repeat, the response does not name the replacement voter. In that case, report the
     // `--replace-with` agent if it is now a voter.
     let successor = done
@@ -84,7 +86,7 @@ pub(crate) async fn run(global: &Global, args: &RemoveArgs, ui: &Ui) -> Result<(
         };
         let successor =
             successor.map(|successor| format!(", {} votes in its place", printable(successor))).unwrap_or_default();
-        ui.line(&format!("{summary}{successor}; {}", tolerance(&done)))?;
+        ui.line(&format!("{summary}{successor}; {}", tolerance(done.tolerates)))?;
     }
     note_removal(&done.name, is_revoked, ui);
     Ok(())

@@ -4,6 +4,8 @@
 
 mod screen;
 
+use std::time::{Duration, Instant};
+
 use super::Global;
 use super::find;
 use super::finding_groups::FindingGroup;
@@ -11,11 +13,18 @@ use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{pins, shard_moves, switch};
 use clap::Args;
+use quorate_client::client::Client;
 use quorate_client::client::Status;
 use quorate_gateway::json::status::{Gathered, Notice};
+use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::limits::printable;
+use quorate_protocol::topics::TopicState;
 use screen::{Scope, screen};
+
+/// How long `--check` waits for a log to get its next leader.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -41,9 +50,9 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(), CliError> {
     let client = args.log.connect(global, ui).await?;
     if args.ready {
-        client.barrier().await.map_err(|e| find::error(e, false))?;
+        wait_until_ready(&client).await?;
     }
-    let gathered = Gathered::read(&client, global.timeout / 2).await.map_err(|e| find::error(e, false))?;
+    let gathered = gather(&client, global, args.check).await?;
     let Gathered { status, level, held_by, keys, pins, shard, shards, notices } = &gathered;
     let shards = shards.as_ref().map_err(|error| find::error(error.clone(), false));
     if let Err(error) = &shards {
@@ -87,6 +96,37 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         return Err(CliError::new(Exit::Unhealthy, format!("{subject} is not healthy ({why})"), next));
     }
     if args.check { shards.map(drop) } else { Ok(()) }
+}
+
+async fn wait_until_ready(client: &Client) -> Result<(), CliError> {
+    let status = async || client.status().await.map_err(|e| find::error(e, false));
+    let first = status().await?;
+    client.barrier().await.map_err(|e| find::error(e, false))?;
+    // An agent with a second log sends its clients to others, which must not answer for it.
+    if first.codes.contains(&Some(Cause::TwoHistories.code())) && status().await?.name != first.name {
+        let what = format!("{} serves no clients", printable(&first.name));
+        return Err(CliError::new(Exit::NoQuorum, what, "`quorate status` says what to do"));
+    }
+    Ok(())
+}
+
+/// Reads the status. With `awaits_handovers`, reads it again while a log lacks a leader although it could elect one.
+async fn gather(client: &Client, global: &Global, awaits_handovers: bool) -> Result<Gathered, CliError> {
+    let deadline = Instant::now() + HANDOVER_TIMEOUT.min(global.timeout / 2);
+    loop {
+        let gathered = Gathered::read(client, global.timeout / 2).await.map_err(|e| find::error(e, false))?;
+        if !awaits_handovers || !may_be_handing_over(&gathered) || Instant::now() >= deadline {
+            return Ok(gathered);
+        }
+        tokio::time::sleep(HANDOVER_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether a log has no leader, although its voters run. A planned handover looks like that for a few syncs.
+fn may_be_handing_over(Gathered { status, shards, .. }: &Gathered) -> bool {
+    let mut shards = shards.iter().flat_map(ShardCase::shards);
+    status.codes.contains(&Some(Cause::NoLeader.code()))
+        || shards.any(|(_, shard)| shard.state == TopicState::Unavailable && shard.working() == shard.voters.len())
 }
 
 /// Returns `status` with one problem for each group of findings about `shards`.

@@ -82,7 +82,8 @@ async fn add_all<'a>(
 
 /// Warns that the cluster tokens among `listed` stay valid, although the command may be a response to a theft.
 pub(super) fn warn_of_valid_tokens(listed: &[CredentialInfo], ui: &Ui) {
-    let ids = listed.iter().filter(|it| it.is_cluster_token).filter_map(|it| Some(it.id?.to_string()));
+    let ids = listed.iter().filter(|it| it.is_cluster_token && it.state == CredentialState::Active);
+    let ids = ids.filter_map(|it| Some(it.id?.to_string()));
     let ids = Vec::from_iter(ids).join(", ");
     if !ids.is_empty() {
         let what = format!(

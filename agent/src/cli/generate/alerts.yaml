@@ -18,12 +18,17 @@ groups:
           summary: "No agent of {{ $labels.job }} reports metrics"
           description: "All agents are down, unreachable, or gone from service discovery. Run `quorate doctor --data DIR` on their machines."
       # A target is an agent if it was one within a day, if this alert says so, or if its job has the name from the manual.
+      # A light agent may vanish at any time, and stays in the catalog for a day.
       - alert: QuorateAgentDown
         expr: |
           up == 0 and on (job, namespace, cluster, instance) (
             last_over_time(quorate_agent_info[1d])
             or last_over_time(ALERTS{alertname="QuorateAgentDown"}[1d])
             or up{job="quorate"}
+          )
+          unless on (job, namespace, cluster, instance) (
+            last_over_time(quorate_agent_info{light="true"}[2d])
+            unless on (job, namespace, cluster, instance) last_over_time(quorate_agent_info{light=""}[1d])
           )
         for: 2m
         labels: { severity: warning }
@@ -34,7 +39,7 @@ groups:
       - alert: QuorateAgentMissing
         expr: |
           group by (job, namespace, cluster, agent) (
-            last_over_time(quorate_agent_info[1d]) unless on (job, namespace, cluster, instance) up
+            last_over_time(quorate_agent_info{light=""}[1d]) unless on (job, namespace, cluster, instance) up
           )
           unless on (job, namespace, cluster, agent) quorate_agent_info
           and on (job, namespace, cluster) (
@@ -114,7 +119,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: "An agent without room takes no more entries. Free some space, or move its data to a larger disk."
+          description: "A server without free space takes no more entries, and no agent can renew its certificate. Free some space, or move its data to a larger disk."
       - alert: QuorateTableNearlyFull
         expr: max by (job, namespace, cluster, table, topic, team) ((quorate_table_used > 0) / quorate_table_limit) >= 0.8
         for: 5m

@@ -67,8 +67,11 @@ fn recover_main_log(
     }
     summary::warn_of_losses(&recoverable, ui);
     if recoverable.authority == Some(AuthorityOutcome::New) {
-        let what = "this disk has no signing key, so a recovery makes a new authority, which all agents and clients must join again";
-        ui.warn("authority_replaced", &format!("{what}; to avoid that, first copy the file ca.key of a voter here"));
+        let what = "this disk has no signing key, or the authority has expired, so a recovery makes a new authority, which all agents and clients must join again";
+        ui.warn(
+            "authority_replaced",
+            &format!("{what}; to avoid that, check the clock, or first copy the file ca.key of a voter here"),
+        );
     }
     if let Err(error) = confirm(args, &hex::encode(recoverable.log_id), ui) {
         if ui.is_json() {

@@ -494,6 +494,7 @@ impl Pods {
     /// Runs the documented block that starts with `prefix`, with this type in the place of `kubectl`.
     fn follow(&mut self, prefix: &str) {
         let mut lines: Vec<String> = block(prefix).lines().map(str::to_owned).collect();
+        let is_loop = lines[0].starts_with("for ");
         if let Some(values) = lines[0].strip_prefix("for n in ").map(|rest| words(rest.trim_end_matches("; do"))) {
             let body = &lines[1..lines.len() - 1];
             lines = values.iter().flat_map(|n| body.iter().map(move |line| line.replace("$n", n))).collect();
@@ -501,7 +502,9 @@ impl Pods {
         let replicas = self.set["spec"]["replicas"].as_u64().unwrap() as usize;
         let mut are_all_ready = false;
         for line in lines {
-            match line.replace('"', "").split_whitespace().collect::<Vec<_>>()[..] {
+            let command = line.split(" || break").next().unwrap();
+            assert!(!is_loop || command != line, "the loop continues after a failure of {line}");
+            match command.replace('"', "").split_whitespace().collect::<Vec<_>>()[..] {
                 [
                     "docker",
                     "run",
@@ -527,13 +530,13 @@ impl Pods {
                     self.wait_ready();
                     are_all_ready = true;
                 }
-                ["kubectl", "patch", "statefulset", "quorate", .., "{partition:", partition, "||", "break"] => {
+                ["kubectl", "patch", "statefulset", "quorate", .., "{partition:", partition] => {
                     assert!(std::mem::take(&mut are_all_ready), "another pod may be down: {line}");
                     let n: usize = partition.trim_end_matches('}').parse().unwrap();
                     assert_eq!(self.host.stop(self.running[n].take().unwrap()), 0);
                     self.start(n);
                 }
-                ["kubectl", "wait", "--for=delete", _] => {}
+                ["kubectl", "wait", "--for=delete", ..] => {}
                 ["kubectl", "exec", "quorate-0", "--", "quorate", ref words @ ..] => {
                     self.quorate(0, words).ok();
                 }

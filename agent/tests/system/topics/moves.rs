@@ -293,3 +293,20 @@ fn departure_waits_for_a_blocked_move_and_can_be_cancelled() {
         (status.code == 9 && status.out.contains("E0178")).then_some(())
     });
 }
+
+#[test]
+fn removal_of_a_stopped_agent_returns_when_its_replicas_are_replaced() {
+    for verb in ["remove", "forget"] {
+        let mut cluster = impatient_cluster(4);
+        create_topic(&cluster, "t", 4);
+        cluster.kill("n4");
+        cluster.wait_member("n1", "n4 has failed", |all| all.iter().any(|it| it.name == "n4" && it.state == "failed"));
+        let done = run(&cluster, "n1", &format!("{verb} n4 --format json --timeout 50s")).json();
+        assert_eq!(done["tolerates"], 1, "{done}");
+        let topic = cluster.block_on(cluster.client("n1").topics()).unwrap().remove(0);
+        for shard in topic.shards {
+            assert_eq!(shard.voters.len(), 3, "{shard:?}");
+            assert!(!shard.voters.contains(&"n4".into()), "{shard:?}");
+        }
+    }
+}
