@@ -120,12 +120,14 @@ fn quoted_docker_env_file_variables_are_accepted() {
     let mut cluster = Cluster::new();
     let data = cluster.path("volume");
     let (certs, volume) = (format!("\"{}\"", cluster.certs("n1").display()), format!("'{}'", data.display()));
+    let addr = cluster.reserve_addr();
+    let (bind, join) = (format!("\"{addr}\""), format!("\"{addr}, {addr},\""));
     let variables = [
-        ("QUORATE_BIND", "\"127.0.0.1:0\""),
+        ("QUORATE_BIND", &*bind),
         ("QUORATE_NAME", "\"n1\""),
         ("QUORATE_CERTS", &*certs),
         ("QUORATE_DATA", &*volume),
-        ("QUORATE_JOIN", "\"127.0.0.1:9, 127.0.0.1:10,\""),
+        ("QUORATE_JOIN", &*join),
         ("QUORATE_BOOTSTRAP", " 'true'"),
         ("QUORATE_EXPECT", "\"\""),
         ("QUORATE_LOG", "\"notice\""),

@@ -29,7 +29,7 @@ fn forget_permanently_removes_failed_agent() {
         }
     });
     println!("figure: forgotten {:?} after its death", killed_at.elapsed());
-    assert_eq!(done.out, format!("{dead} is forgotten\n"));
+    assert_eq!(done.out, format!("{dead} is forgotten; the cluster tolerates 0 failures now\n"));
     assert!(done.err.contains("certificate stays valid"), "{}", done.err);
     cluster.wait_group(2, 0);
     let others = cluster.running();

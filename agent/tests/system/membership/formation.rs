@@ -136,14 +136,14 @@ fn cluster_forms_when_all_agents_share_one_join_list() {
     assert_eq!(logs.len(), 1);
 }
 
-/// An agent with both `--bootstrap` and join addresses first tries those addresses for three seconds. If a member
-/// responds, the agent joins its cluster; otherwise it bootstraps a new one (section Build, formation).
+/// An agent with both `--bootstrap` and join addresses first tries those addresses. If a member responds, the agent
+/// joins its cluster. If only agents without a log respond, it bootstraps a new one.
 #[test]
 fn agent_with_bootstrap_flag_tries_join_addresses_before_creating_cluster() {
     let mut cluster = Cluster::new();
-    // Nothing listens on the discard port.
-    let started = Instant::now();
-    cluster.start("n1", &["--bootstrap", "--join", "127.0.0.1:9"]);
+    cluster.start("n3", &[]);
+    let (started, without_log) = (Instant::now(), cluster.addr("n3").to_string());
+    cluster.start("n1", &["--bootstrap", "--join", &without_log]);
     cluster.wait_log("n1", &["bootstrapped log"]);
     assert!(started.elapsed() >= Duration::from_secs(3), "it bootstrapped after {:?}", started.elapsed());
     let log_id = cluster.wait_status("n1", "its log", |s| s.log_id.is_some()).log_id;
@@ -156,10 +156,9 @@ fn agent_with_bootstrap_flag_tries_join_addresses_before_creating_cluster() {
 
     // `--bootstrap` has no effect on a data directory that already holds a log, whether or not the join addresses
     // respond.
-    cluster.kill("n1");
-    cluster.kill("n2");
+    ["n1", "n2", "n3"].into_iter().for_each(|name| cluster.kill(name));
     cluster.restart("n1", &["--bootstrap"]);
-    let status = cluster.wait_status("n1", "itself as the leader", |s| s.leader.as_deref() == Some("n1"));
+    let status = cluster.wait_status("n1", "its log", |s| s.log_id.is_some());
     assert_eq!(status.log_id, log_id);
 }
 

@@ -301,7 +301,9 @@ fn removal_of_a_stopped_agent_returns_when_its_replicas_are_replaced() {
         create_topic(&cluster, "t", 4);
         cluster.kill("n4");
         cluster.wait_member("n1", "n4 has failed", |all| all.iter().any(|it| it.name == "n4" && it.state == "failed"));
-        let done = run(&cluster, "n1", &format!("{verb} n4 --format json --timeout 50s")).json();
+        // The leader refuses to forget an agent that has only just failed.
+        let line = format!("{verb} n4 --format json --timeout 50s");
+        let done = wait_until("n4 is out", || Some(run(&cluster, "n1", &line)).filter(|it| it.code != 10)).json();
         assert_eq!(done["tolerates"], 1, "{done}");
         let topic = cluster.block_on(cluster.client("n1").topics()).unwrap().remove(0);
         for shard in topic.shards {

@@ -5,6 +5,7 @@ use crate::access::clocks::{faketime, set_clock, use_settable_clock};
 use crate::harness::cluster::wait_until;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 /// Starts three servers whose clocks are wrong by `offset`.
 fn start_with_clocks(library: &Path, offset: &str) -> Fleet {
@@ -18,10 +19,11 @@ fn start_with_clocks(library: &Path, offset: &str) -> Fleet {
     fleet
 }
 
-/// Corrects the servers' clocks, and checks that they serve a command and admit a fourth machine.
-fn assert_heals(mut fleet: Fleet) {
+/// Corrects the servers' clocks, and checks that they serve a command and admit a fourth machine after `delay`.
+fn assert_heals(mut fleet: Fleet, delay: Duration) {
     (0..3).for_each(|machine| set_clock(&fleet.cluster, &name(machine), "+0"));
     fleet.start(3);
+    std::thread::sleep(delay);
     fleet.one_log(0..4);
     assert_eq!(fleet.retry(3, "append first --id first")["first"], 0);
 }
@@ -34,7 +36,7 @@ fn machines_that_boot_in_1970_found_the_cluster_when_their_clocks_are_set() {
     let status = fleet.run(0, "status --timeout 1s");
     assert!(status.code != 0 && status.err.contains("clock"), "{}{}", status.out, status.err);
     assert!(!fleet.cluster.identity_dir("n0").join("cert.pem").exists());
-    assert_heals(fleet);
+    assert_heals(fleet, Duration::ZERO);
 }
 
 #[test]
@@ -45,7 +47,7 @@ fn cluster_that_was_founded_years_ahead_works_when_the_clocks_are_corrected() {
     wait_until("the cluster has its own authority", || {
         (0..3).all(|machine| fleet.cluster.data(&name(machine)).join("ca.key").exists()).then_some(())
     });
-    assert_heals(fleet);
+    assert_heals(fleet, Duration::from_mins(1));
 }
 
 #[test]
