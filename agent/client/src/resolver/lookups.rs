@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 /// How long a caller waits for a lookup if there is a previous result.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a result stands in for a slow lookup.
+/// How long the previous result may be returned while a lookup is slow.
 const RESULT_LIFETIME: Duration = Duration::from_mins(5);
 /// The maximum number of lookups in progress. Each has a thread, and may have a socket.
 const RUNNING_MAX: usize = 256;

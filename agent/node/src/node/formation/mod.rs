@@ -243,7 +243,7 @@ impl Formation {
         {
             return Vec::new();
         }
-        // A name may stand for any number of machines.
+        // A name may resolve to any number of machines.
         let present = PresentAgents { expect: usize::MAX, ..joint_bootstrap::present_agents(host) };
         self.seeds.unanswered(&present).into_iter().map(|it| it.text).collect()
     }
